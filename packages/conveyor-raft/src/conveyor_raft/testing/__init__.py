@@ -1,7 +1,8 @@
-"""Fakes, a simulator and an in-memory cluster, for this package's tests and for its users'.
+"""Test tools for conveyor-raft and for state machines that are built on it.
 
-`simulate` runs a user's state machine (`Workload`) through clusters under faults; `check` says
-whether a history of calls is linearizable; `memory_cluster` is a cluster of real nodes in memory.
+`simulate` runs your state machine, described by a `Workload`, in simulated clusters with injected
+faults. `check` decides whether a history of calls is linearizable. `memory_cluster` starts real
+nodes with in-memory storage and transport.
 """
 
 from conveyor_raft.testing.cluster import memory_cluster, wait_for_leader

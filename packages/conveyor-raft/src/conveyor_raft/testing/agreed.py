@@ -1,8 +1,8 @@
-"""What a run has agreed on: every entry that was on its way to a disk, and which are committed.
+"""The global record of a run: every entry written, and which entries are committed.
 
-Rules checked: log matching: one (index, term), one entry, and one entry before it; state machine
-safety: one index, one state. Since the account has one value for each, whatever stands in it stands
-in no other way on any node.
+It checks log matching (an index and a term identify one entry and its predecessor) and state
+machine safety (an index identifies one state). The record holds one value per key, so it detects
+any disagreement between nodes.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from conveyor_raft.testing.violated import Violated
 
 
 class Entry(NamedTuple):
-    """One entry as it was first seen on its way to any disk."""
+    """An entry as it was first submitted to any disk."""
 
     previous_term: int
     kind: EntryKind
@@ -28,23 +28,25 @@ class Entry(NamedTuple):
 class Agreed:
     """The entries of one run.
 
-    By index: `committed`, the term of each committed entry; `committed_in`, the term of the leader
-    that committed it first; `deciders`, by which voters.
+    Attributes:
+        committed: The term of each committed entry, by index.
+        committed_in: The term of the leader that first committed each entry.
+        deciders: The configuration that committed each entry.
     """
 
     def __init__(self) -> None:
-        """Begin with nothing but what is before the first entry."""
+        """Start with only the placeholder at index 0."""
         self.entries: dict[tuple[int, int], Entry] = {}
-        self._matched: dict[int, tuple[Frame, int]] = {}  # and the term of the entry before
+        self._matched: dict[int, tuple[Frame, int]] = {}  # Includes the preceding term.
         self.committed: list[int] = [0]
         self.committed_in: list[int] = [0]
         self.deciders: list[Membership | None] = [None]
 
     def register(self, frame: Frame, previous: int | None) -> None:
-        """Note a frame and the term before it, if it is known; or find it as it was noted."""
-        matched = self._matched.get(id(frame))  # which is kept, so nothing else has its id
+        """Record a frame and its preceding term, or compare them with the record."""
+        matched = self._matched.get(id(frame))  # Frames are retained, so IDs are unique.
         if matched is not None and matched[1] == previous:
-            return  # this frame, behind an entry of this term, has been looked at
+            return  # This frame was already checked after an entry of this term.
         index, term = frame.first_index, frame.term
         behind = previous
         for payload in frame.payloads():
@@ -64,13 +66,13 @@ class Agreed:
             self._matched[id(frame)] = frame, behind
 
     def compare(self, frames: Iterable[Frame], previous: int | None) -> None:
-        """Find a whole log as it was noted, entry by entry."""
+        """Compare a whole log with the record, entry by entry."""
         for frame in frames:
             self.register(frame, previous)
             previous = frame.term
 
     def commit(self, frames: Iterable[Frame], term: int, decider: Membership | None) -> None:
-        """Note that a leader has committed the next entries."""
+        """Record that a leader committed the next entries."""
         for frame in frames:
             self.committed.extend([frame.term] * frame.count)
             self.committed_in.extend([term] * frame.count)
@@ -78,10 +80,10 @@ class Agreed:
 
 
 class States:
-    """What the state machines of one run stand at, by the index up to which they have applied."""
+    """The state of the state machines of one run, by applied index."""
 
     def __init__(self) -> None:
-        """Begin with the state before the first entry."""
+        """Start with the state before the first entry."""
         self._by_index: dict[int, int] = {0: 0}
 
     def check(self, node: SimulatedNode) -> None:

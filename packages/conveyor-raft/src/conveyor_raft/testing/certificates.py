@@ -1,10 +1,12 @@
-"""An authority for tests: it issues what nodes need, and everything that they must refuse.
+"""A test certificate authority that issues valid and deliberately invalid certificates.
 
-    authority = Authority()
-    tls = authority.write(folder, node_id=1)     # a TlsConfig, with its three files in the folder
+```python
+authority = Authority()
+tls = authority.write(directory, node_id=1)  # Writes three files and returns a TlsConfig.
+```
 
-Rules kept: real certificates, as an operator's authority would issue them; the keys live as long as
-the test. Not for production: nothing here protects the authority's key.
+The certificates are real X.509 certificates. Do not use this in production: the authority's key is
+not protected and lasts only as long as the test.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ class Issued(NamedTuple):
 
 
 class Authority:
-    """Issues certificates; `parent` makes it an intermediate one."""
+    """A certificate authority, which is an intermediate if `parent` is given."""
 
     def __init__(self, name: str = "authority", *, parent: Authority | None = None) -> None:
         self._name = _name(name)
@@ -63,7 +65,7 @@ class Authority:
         purposes: Sequence[x509.ObjectIdentifier] = BOTH,
         authority: bool = False,
     ) -> Issued:
-        """Issue a certificate; times are seconds from now."""
+        """Issue a certificate. Times are in seconds from now."""
         key = ec.generate_private_key(ec.SECP256R1())
         now = _now()
         names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(uri) for uri in uris]
@@ -94,7 +96,7 @@ class Authority:
     def issue_node(
         self, node_id: int, *, trust_domain: str = TRUST_DOMAIN, valid_for: float = 86_400
     ) -> Issued:
-        """Issue what one node needs."""
+        """Issue the certificate and key of one node."""
         return self.issue(
             uris=[uri_of(trust_domain, node_id)],
             dns_names=[dns_name_of(trust_domain, node_id)],
@@ -104,13 +106,13 @@ class Authority:
     def write(
         self, folder: Path, node_id: int, *, authorities: bytes = b"", valid_for: float = 86_400
     ) -> TlsConfig:
-        """Issue what one node needs, and write it; this authority is trusted unless others are."""
+        """Issue and write a node's files, trusting `authorities` or else this authority."""
         issued = self.issue_node(node_id, valid_for=valid_for)
         return write(folder, issued, authorities or self.pem)
 
 
 def write(folder: Path, issued: Issued, authorities: bytes) -> TlsConfig:
-    """Write the three files, over those that are there; return where they are."""
+    """Write or overwrite the three TLS files and return their configuration."""
     folder.mkdir(parents=True, exist_ok=True)
     tls = TlsConfig(
         certificate=folder / "node.pem",

@@ -1,11 +1,11 @@
-"""Chance that is cheap to begin: one independent stream for each thing that may happen.
+"""Random number streams that are cheap to create.
 
-What for: in the simulator every proposal and every fault draws from a stream of its own, so that
-leaving one out changes none of the others (`omissions`). To seed a `random.Random` of the library
-takes as long as a fifth of an event does; a stream here is one integer.
+In the simulator, every proposal and fault draws from its own stream, so omitting one does not
+change the others (see `omissions`). Seeding a standard `random.Random` costs a fifth of an event;
+the state of these streams is a single integer.
 
-Theory: the generator is wyrand (Wang Yi, 2019): a counter, of which the two halves of one product
-are the output; streams from neighbouring seeds are unrelated, because the counter is hashed.
+The generator is wyrand (Wang Yi, 2019), which combines the two halves of a product derived from a
+counter. Streams with adjacent seeds are unrelated because the counter is hashed.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ _UNIT = 2.0**-53
 
 
 class Chance(random.Random):
-    """A `random.Random` that begins with a number; all its methods work."""
+    """A complete `random.Random` whose state is one integer."""
 
     def __new__(cls, seed: int) -> Chance:
-        """Take no other seed than `__init__` does."""
+        """Create the object without passing the seed to the base class."""
         return super().__new__(cls)
 
     def __init__(self, seed: int) -> None:
@@ -32,17 +32,17 @@ class Chance(random.Random):
 
     @classmethod
     def named(cls, seed: int, name: str) -> Chance:
-        """Return the stream of a name, the same under every PYTHONHASHSEED."""
+        """Return the stream for a name, independently of PYTHONHASHSEED."""
         return cls(seed << 32 ^ zlib.crc32(name.encode()))
 
     def random(self) -> float:
-        """Return a number from 0 to 1, which is not included."""
+        """Return a number in the range [0, 1)."""
         self._counter = counter = self._counter + _STEP & _MASK_64
         product = counter * (counter ^ _TWIST)
         return ((product >> 64 ^ product) & _MASK_53) * _UNIT
 
     def getrandbits(self, k: int, /) -> int:
-        """Return a number of so many bits."""
+        """Return an integer with `k` random bits."""
         if k <= 32:
             return int(self.random() * (1 << k))
         return self.getrandbits(32) << k - 32 | self.getrandbits(k - 32)

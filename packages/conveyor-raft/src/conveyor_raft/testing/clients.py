@@ -1,15 +1,13 @@
-"""The clients of a world: they propose, mostly to whom they take for the leader, and write down
-what they were told.
+"""Simulated clients that propose commands, usually to the leader, and record the results.
 
-Some calls are made once and forgotten if there is no answer; those of a few clients are made in
-sessions, and again until there is one. Every payload is unique, so that what comes back can be told
-apart; the wall clock that is handed over with a proposal may jump by an hour either way, because
-nothing may depend on it.
+Some calls are attempted once. Others use a session and are retried until they get a response. Every
+payload is unique so that results can be attributed. The wall-clock time of a proposal may jump by
+an hour in either direction, because correctness must not depend on it.
 
-When the run is over, all calls together must be linearizable, in the order of the log (the witness)
-or in some other. A call without an answer took effect at the index where it stands in the log, or
-never. Callers in sessions are told what a `ClientSession` tells them after each attempt, and what
-they were told has no effect must have had none.
+At the end of a run, the history must be linearizable, in log order (the witness) or in another
+order. A call without a response took effect at its log index or never. After each attempt, a
+session client sees the error that `ClientSession` would raise; an attempt that was reported to have
+no effect must have had none.
 """
 
 from __future__ import annotations
@@ -35,16 +33,17 @@ _WALL_START_MS = 1_700_000_000_000
 _WALL_JUMP_MS = 3_600_000
 _IN_SESSION = 0.3
 _BACK_OFF_MAX = 8
-_TTLS_MS = (300, 1_000_000, 10_000_000)  # With a number below a million added, all are different.
+_TTLS_MS = (300, 1_000_000, 10_000_000)  # Unique after adding a number below a million.
 _EXPIRED = ("refused", "session_expired")
-_NEVER = (("refused", "session_answered"), ("refused", "session_full"))  # Results need no hash.
+# Results need not be hashable.
+_NEVER = (("refused", "session_answered"), ("refused", "session_full"))
 _SEARCH_EVERY_SEEDS = 10
 _SEARCH_STEPS_MAX = 20_000
 
 
 @dataclass(slots=True)
 class Call:
-    """One call; `returned` is None while there is no answer, `read_at` the index a read saw."""
+    """One call. `returned` is None until the response; `read_at` is a read's index."""
 
     number: int
     command: Any
@@ -57,7 +56,7 @@ class Call:
 
 
 class SessionClient:
-    """Makes one call after the other, each until it is answered."""
+    """A client that makes calls in sequence and retries each until it gets a response."""
 
     __slots__ = ("busy", "call", "number", "session_id", "unanswered")
 
@@ -69,18 +68,18 @@ class SessionClient:
         self.unanswered = ""
 
     def may_say(self, error: RaftError) -> RaftError:
-        """Return what the caller is told if it makes no other attempt at its call."""
+        """Return the error that the caller would see if it stopped retrying."""
         known = told(error, self.number, self.unanswered)
         if isinstance(error, UnknownOutcome):
             self.unanswered = error.reason
         return known
 
     def answered(self, call: Call, result: Any, now: int) -> None:
-        """Take the answer to an attempt: of the session itself, or of its call."""
+        """Handle the response to a call or to the request that opens the session."""
         self.busy = False
         if call is not self.call:
             self.session_id, self.number = result, 1
-        elif result == _EXPIRED:  # Whether the call took effect before is not known.
+        elif result == _EXPIRED:  # An earlier attempt may have taken effect.
             self.session_id, self.call, self.unanswered = None, None, ""
         else:
             if result in _NEVER:
@@ -90,10 +89,10 @@ class SessionClient:
 
 
 class Clients:
-    """They go on until the world's knobs say that nobody proposes any more."""
+    """The clients of a run, which propose until the world's settings stop them."""
 
     def __init__(self, world: World) -> None:
-        """Begin at once."""
+        """Start proposing immediately."""
         self._world = world
         self._account: Account = world.account
         self._codec = session_layer(world.account)
@@ -102,7 +101,7 @@ class Clients:
         self._asked: dict[int, Call] = {}
         self._open: dict[int, tuple[int, int, Sequence[Call]]] = {}
         self._without_effect: dict[int, int] = {}
-        """How many attempts at a call surely had no effect, as its caller was told."""
+        """The number of attempts of each call that were reported to have no effect."""
         self._token = 0
         self._number = 0
         self._moment = 0
@@ -119,11 +118,11 @@ class Clients:
             return
         pause = self._pauses.random() * 2 * knobs.client_every_ms * self._refusals
         world.at(1 + int(pause), self._propose)
-        self._refusals = min(2 * self._refusals, _BACK_OFF_MAX)  # until a proposal is taken
+        self._refusals = min(2 * self._refusals, _BACK_OFF_MAX)  # Reset on acceptance.
         self._token += 1
         if not world.begins("propose", self._token):
             return
-        rng = Chance(self._seed + self._token)  # Of its own, so that none depends on another.
+        rng = Chance(self._seed + self._token)  # A separate stream keeps proposals independent.
         target = self._likely_leader(rng)
         if target.down or target.node_id in world.paused:
             return
@@ -199,10 +198,10 @@ class Clients:
                 newest, term = node, node.core.term
         return newest
 
-    # ------------------------------------------------------------------ answers
+    # ------------------------------------------------------------------ responses
 
     def on_finished(self, token: int, outcome: Outcome) -> None:
-        """Take the end of a proposal."""
+        """Handle the outcome of a proposal."""
         if token not in self._open:
             return
         _, first, calls = self._open.pop(token)
@@ -221,7 +220,7 @@ class Clients:
                 call.result, call.returned = result, self._moment
 
     def on_asked(self, token: int, rng: random.Random) -> None:
-        """A node was asked when a read may run."""
+        """Record that a read was requested from a node."""
         question = self._account.workload.question(rng)
         if question is not None:
             self._number += 1
@@ -229,7 +228,7 @@ class Clients:
             self._asked[token] = Call(self._number, question, self._moment)
 
     def on_read(self, node: SimulatedNode, token: int, outcome: ReadOutcome) -> None:
-        """A read may run now, or never."""
+        """Run a read if it is ready, or drop it if it failed."""
         call = self._asked.pop(token, None)
         if call is not None and isinstance(outcome, ReadReady):
             assert isinstance(node.machine, HostedMachine)
@@ -239,24 +238,24 @@ class Clients:
             self._calls.append(call)
 
     def on_crash(self, node: SimulatedNode) -> None:
-        """Whoever waits for this node waits in vain."""
+        """Fail the pending proposals of a crashed node with an unknown outcome."""
         for token in [one for one, (owner, *_) in self._open.items() if owner == node.node_id]:
             self._release(self._open.pop(token)[2], UnknownOutcome("the node has ended"))
 
     def _release(self, calls: Sequence[Call], error: RaftError) -> None:
-        """These attempts have no answer but the error; those who made them may make others."""
+        """Fail these attempts with the error, so that their clients can retry."""
         for call in calls:
             if call.caller is not None:
                 call.caller.busy = False
                 self._tell(call.caller, call, error)
 
     def _tell(self, caller: SessionClient, call: Call, error: RaftError) -> None:
-        """Write down what the caller is told of its call after an attempt without a result."""
+        """Record what the caller learns from an attempt without a result."""
         if call is caller.call and not isinstance(caller.may_say(error), UnknownOutcome):
             self._without_effect[call.number] = call.attempts
 
     def at_the_end(self) -> None:
-        """What was refused had no effect, and every call fits into one order."""
+        """Check that rejected calls had no effect and that the history is linearizable."""
         workload = self._account.workload
         for number, attempts in self._without_effect.items():
             attempt = self._account.attempts.get(number)
@@ -279,7 +278,7 @@ class Clients:
             self._world.counts["searched"] += verdict.answer is Answer.LINEARIZABLE
 
     def _operation(self, call: Call, by_itself: bool) -> Operation:
-        """Return a call as a part of the history; a machine that is its own model sees the time."""
+        """Convert a call to an operation, with its time if the machine is its own model."""
         entry = self._account.executed.get(call.number)
         index = call.read_at if entry is None else entry.index
         return Operation(

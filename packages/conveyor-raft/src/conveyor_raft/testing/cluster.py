@@ -1,8 +1,10 @@
-"""Whole clusters in one process, for the tests of whatever is built on conveyor-raft.
+"""In-process clusters for testing code that is built on conveyor-raft.
 
+```python
 async with memory_cluster(3, KeyValueStateMachine) as nodes:
     leader = await wait_for_leader(nodes)
     await leader.propose(...)
+```
 """
 
 from __future__ import annotations
@@ -32,12 +34,16 @@ async def memory_cluster(
     network: MemoryNetwork | None = None,
     **settings: Any,
 ) -> AsyncIterator[list[RaftNode[C, R, S]]]:
-    """Start `count` nodes with logs and links in memory; their ids begin at 1.
+    """Start a cluster of real nodes with in-memory storage and transport.
 
-    `settings` are fields of `RaftConfig`; election timeouts are doubled unless set, because the
-    nodes share one event loop with whatever the test does. `network` allows to cut nodes off. The
-    node with the id n has the raft address `memory:n` and, unless set, the client address
-    `client:n`.
+    Node `n` has the Raft address `memory:n` and, by default, the client address `client:n`. The
+    default election timeouts are doubled, because the nodes share an event loop with the test.
+
+    Args:
+        count: The number of nodes. Node IDs start at 1.
+        state_machine_factory: Creates the state machine of each node.
+        network: The network to use. Pass your own to partition nodes.
+        **settings: Fields of `RaftConfig`.
     """
     network = network or MemoryNetwork()
     addresses = {node_id: f"memory:{node_id}" for node_id in range(1, count + 1)}
@@ -61,7 +67,11 @@ async def memory_cluster(
 async def wait_for_leader(
     nodes: Sequence[RaftNode[C, R, S]], timeout: float = 10.0
 ) -> RaftNode[C, R, S]:
-    """Return the leader once every node follows it."""
+    """Return the leader once every node follows it.
+
+    Raises:
+        TimeoutError: The nodes did not agree on a leader within `timeout` seconds.
+    """
     async with asyncio.timeout(timeout):
         while True:
             members = [await node.wait_for_leader() for node in nodes]

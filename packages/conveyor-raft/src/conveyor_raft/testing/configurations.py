@@ -1,14 +1,12 @@
-"""What must hold of configurations: whoever decides meets whoever decided before.
+"""Invariants of membership changes.
 
-Rules checked:
-
-* configurations meet: any quorum of a configuration shares a member with any quorum of the one
-  before it, by trying all groups of members;
-* one change at a time: a leader appends a configuration only when the one before is committed;
-* own term first: and only when an entry of its own term is committed;
-* removed nodes never win: who leads is a voter, or does not know that its removal is committed;
-* learners do not ask: who was never a voter as far as its log tells asks for no votes;
-* in force when appended: what is in force is the newest configuration of the log.
+* Configurations meet: every quorum of a configuration intersects every quorum of its predecessor.
+This is checked exhaustively.
+* One change at a time: a leader appends a configuration only after the previous one is committed.
+* Own term first: a leader appends a configuration only after committing an entry of its term.
+* Removed nodes never win: a leader is a voter, or does not know that its removal is committed.
+* Learners do not ask: a node that was never a voter according to its log does not request votes.
+* In force when appended: a node uses the latest configuration in its log.
 """
 
 from __future__ import annotations
@@ -27,13 +25,13 @@ Halves = Sequence[Sequence[int]]
 
 
 def is_quorum(halves: Halves, nodes: Collection[int]) -> bool:
-    """Whether more than half of each group is among the nodes."""
+    """Return whether the nodes include a majority of each group."""
     return all(2 * len([voter for voter in half if voter in nodes]) > len(half) for half in halves)
 
 
 @cache
 def meet(one: Halves, other: Halves) -> bool:
-    """Whether no quorum of the one is apart from every quorum of the other; tries all groups."""
+    """Return whether all quorums of the two configurations intersect."""
     everybody = {node for half in (*one, *other) for node in half}
     return not any(
         is_quorum(one, group) and is_quorum(other, everybody - {*group})
@@ -43,10 +41,10 @@ def meet(one: Halves, other: Halves) -> bool:
 
 
 class ConfigurationRules:
-    """The account of the configurations of one run, by the ids of their entries."""
+    """The configurations of one run, by entry ID."""
 
     def __init__(self, nodes: Mapping[int, SimulatedNode]) -> None:
-        """Begin with what the disks hold."""
+        """Start with the configurations that are on disk."""
         self._by_id: dict[tuple[int, int], Membership] = {}
         self._checked: dict[int, tuple[int, int, int]] = dict.fromkeys(nodes, (0, 0, 0))
         for node in nodes.values():
@@ -54,13 +52,13 @@ class ConfigurationRules:
                 self.register(frame)
 
     def register(self, frame: Frame) -> None:
-        """Note the configurations among entries on their way to a disk."""
+        """Record the configurations in a frame that is about to be written."""
         if frame.kind is EntryKind.CONFIG:
             for entry in frame.entries():
                 self._by_id[entry.index, entry.term] = Membership.decode(entry.payload)
 
     def on_append(self, node: SimulatedNode, frame: Frame) -> None:
-        """Check a configuration that its leader hands to the disk."""
+        """Check a configuration that a leader is about to write."""
         core = node.core
         history = core.configurations
         if core.role is not RaftRole.LEADER or frame.term != core.term or len(history) < 2:
@@ -87,7 +85,7 @@ class ConfigurationRules:
             )
 
     def on_leader(self, node: SimulatedNode) -> None:
-        """Check who has won."""
+        """Check that a new leader was eligible."""
         core = node.core
         since, membership = core.configurations[-1]
         if node.node_id not in membership.electors and since <= core.commit_index:
@@ -97,7 +95,7 @@ class ConfigurationRules:
             )
 
     def on_campaign(self, node: SimulatedNode) -> None:
-        """Check who asks for votes."""
+        """Check that a candidate is eligible."""
         history = node.core.configurations
         if not any(node.node_id in membership.electors for _, membership in history):
             raise Violated("learners do not ask", f"node {node.node_id} campaigns")
@@ -105,7 +103,7 @@ class ConfigurationRules:
     def after_event(
         self, node: SimulatedNode, history: Sequence[tuple[LogIndex, Membership]]
     ) -> None:
-        """Check what is in force, when it has changed."""
+        """Check a node's active configuration if it has changed."""
         index, membership = history[-1]
         mark = (node.life, index, len(history))
         if self._checked[node.node_id] == mark:

@@ -1,18 +1,22 @@
-"""Conformance kits: is this storage, transport or state machine one that a node can rely on?
+"""Conformance tests for custom storages, transports and state machines.
 
-What for: whoever writes an adapter of their own runs the same checks as ours are held by. A check
-is an async function with a docstring; it raises `NotKept` with the promise and what was found. With
-pytest, a parameter for each:
+Run these checks to verify that a node can rely on your implementation. The built-in implementations
+pass the same checks. Each check is an async function that raises `NotKept` with the violated
+guarantee and the observed behavior. With pytest, parametrize a test over them:
 
-    from conveyor_raft.testing.conformance import STORAGE_CHECKS
+```python
+from conveyor_raft.testing.conformance import STORAGE_CHECKS
 
-    @pytest.mark.asyncio
-    @pytest.mark.parametrize("check", STORAGE_CHECKS, ids=lambda check: check.__name__)
-    async def test_my_storage(check, tmp_path):
-        await check(lambda name: MyStorage(tmp_path / name))
 
-Without pytest, `asyncio.run(check_storage(lambda name: MyStorage(folder / name)))` runs them all.
-`storage_conformance`, `transport_conformance` and `machine_conformance` say what each kit needs.
+@pytest.mark.asyncio
+@pytest.mark.parametrize("check", STORAGE_CHECKS, ids=lambda check: check.__name__)
+async def test_my_storage(check, tmp_path):
+    await check(lambda name: MyStorage(tmp_path / name))
+```
+
+Without pytest, `asyncio.run(check_storage(lambda name: MyStorage(directory / name)))` runs them
+all. The modules `storage_conformance`, `transport_conformance` and `machine_conformance` describe
+the arguments of each suite.
 """
 
 from __future__ import annotations
@@ -49,18 +53,18 @@ __all__ = [
 
 
 async def check_storage(place: Place) -> None:
-    """Run every check of a storage; raise `NotKept` at the first promise that is not kept."""
+    """Run all storage checks and raise `NotKept` at the first violation."""
     for check in STORAGE_CHECKS:
         await check(lambda name, check=check: place(f"{check.__name__}-{name}"))  # type: ignore[misc]
 
 
 async def check_transport(make: MakeTransport) -> None:
-    """Run every check of a transport; raise `NotKept` at the first promise that is not kept."""
+    """Run all transport checks and raise `NotKept` at the first violation."""
     for check in TRANSPORT_CHECKS:
         await check(make)
 
 
 async def check_machine(make: MakeMachine, commands: Sequence[Any]) -> None:
-    """Run every check of a state machine; raise `NotKept` at the first promise not kept."""
+    """Run all state machine checks and raise `NotKept` at the first violation."""
     for check in MACHINE_CHECKS:
         await check(make, commands)

@@ -1,7 +1,7 @@
-"""On whose disks an entry is: the ground that every claim of a core is held against.
+"""Tracks which disks hold an entry, as ground truth for the claims of a core.
 
-Rules checked: committed is durable on a quorum, of the configuration that decided, at the moment at
-which anybody says so; the disks are looked at, never the memory of a core.
+Whenever a node reports an entry as committed, the entry must be durable on a quorum of the
+configuration that committed it. The check reads the disks, never the memory of a core.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ class Copies:
     """The disks of one run."""
 
     def __init__(self, nodes: Mapping[int, SimulatedNode]) -> None:
-        """Look at the disks of these nodes."""
+        """Track the disks of these nodes."""
         self._nodes = nodes
 
     def of(self, index: int, term: Term, membership: Membership) -> set[NodeId]:
-        """Return whose disk has an entry. One that lost a part, or all, may have had it before."""
+        """Return the nodes that hold an entry, or may have held it before losing data."""
         copies = set[NodeId]()
         for voter in membership.electors:
             node, member = self._nodes[voter], membership.get(voter)
@@ -33,7 +33,7 @@ class Copies:
         return copies
 
     def check(self, index: int, term: Term, membership: Membership | None, why: str) -> None:
-        """Have an entry be on a quorum of disks."""
+        """Check that an entry is on a quorum of disks."""
         if membership is None:
             return
         copies = self.of(index, term, membership)

@@ -1,12 +1,12 @@
-"""What clients saw, and the sequential specification that it must agree with.
+"""Client histories and the sequential specifications that they are checked against.
 
-A history is a list of `Operation`s on one clock. A `Model` says what a system without concurrency
-would answer. Both are what `linearizability` compares.
+A history is a list of `Operation` objects timed on one clock. A `Model` gives the results of a
+system without concurrency. The `linearizability` module compares the two.
 
-Rules kept: a model is deterministic and its states are hashable values; an operation whose outcome
-is unknown has no result and no end, because it may take effect at any later time, or never.
+A model must be deterministic, and its states must be hashable. An operation with an unknown outcome
+has no result and no end time, because it may take effect at any later time or never.
 
-Theory: Herlihy and Wing, "Linearizability: a correctness condition for concurrent objects" (1990).
+See Herlihy and Wing, "Linearizability: a correctness condition for concurrent objects" (1990).
 """
 
 from __future__ import annotations
@@ -24,11 +24,15 @@ from conveyor_raft.machines.snapshotting import restore_bytes, snapshot_bytes
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """One call of a client. Times are of one clock; equal times do not order anything.
+    """One call by a client.
 
-    `returned` is None for an operation with an unknown outcome; its `result` means nothing.
-    `index` is the log index at which the system says that it took effect (for a read: the index
-    that it saw), and None if the system does not say; it is a hint, never believed.
+    All times come from one clock. Equal times imply no order.
+
+    Attributes:
+        returned: The time of the response, or None if the outcome is unknown. In that case `result`
+            is ignored.
+        index: The log index at which the system reports that the call took effect, or that a read
+            observed. It is an optional hint and is always verified.
     """
 
     client: int
@@ -48,7 +52,7 @@ class Operation:
 
 
 class Model(ABC):
-    """A sequential specification of one key. States are hashable and never changed."""
+    """The sequential specification of one key. States are hashable and immutable."""
 
     @abstractmethod
     def initial(self) -> Hashable:
@@ -56,31 +60,34 @@ class Model(ABC):
 
     @abstractmethod
     def step(self, state: Any, command: Any) -> tuple[Any, Any]:
-        """Return the state after the command, and the result that it must have had."""
+        """Return the state after the command and the expected result."""
 
     def only_reads(self, command: Any, result: Any) -> bool:
-        """Whether a command that had this result changes nothing in any state that allows it.
+        """Return whether a command with this result leaves every possible state unchanged.
 
-        A write of what is there already does change something elsewhere. The default says no.
+        A write of the current value does not qualify, because it would change other states. The
+        default is False.
         """
         return False
 
     def without_idle(self, operations: Sequence[Operation]) -> Sequence[Operation]:
-        """Leave out unknown operations that cannot explain anything; the default keeps all.
+        """Drop operations with unknown outcomes that cannot affect the verdict.
 
-        Sound only if the answer stays the same with and without them.
+        An override must give the same verdict with and without them. The default keeps all
+        operations.
         """
         return operations
 
 
 class RegisterModel(Model):
-    """One register: `("read",)`, `("write", value)`, `("cas", expected, value)`.
+    """A register with `("read",)`, `("write", value)` and `("cas", expected, value)`.
 
-    A read returns the value, a write None, a compare-and-set the value that it found.
+    A read returns the value, a write returns None, and a compare-and-set returns the previous
+    value.
     """
 
     def initial(self) -> Hashable:
-        """Return None: nothing was written."""
+        """Return None, the value of an unwritten register."""
         return None
 
     def step(self, state: Any, command: Any) -> tuple[Any, Any]:
@@ -95,16 +102,16 @@ class RegisterModel(Model):
         raise ValueError(f"{command!r} is no command of a register")
 
     def only_reads(self, command: Any, result: Any) -> bool:
-        """Whether it is a read, or a compare-and-set that found something else."""
+        """Return whether the command is a read or a failed compare-and-set."""
         return bool(command[0] == "read" or (command[0] == "cas" and result != command[1]))
 
     def without_idle(self, operations: Sequence[Operation]) -> Sequence[Operation]:
-        """Leave out unknown reads, and unknown writes of what nobody ever saw or expected."""
+        """Drop unknown reads, and unknown writes of values never observed or expected."""
         return _without_unseen(operations, _register_writes, _register_sees)
 
 
 class KeyValueModel(Model):
-    """One key of a `KeyValueStateMachine`, written independently of it; absent is None."""
+    """An independent model of one `KeyValueStateMachine` key. None means absent."""
 
     def initial(self) -> Hashable:
         """Return None: the key is absent."""
@@ -118,24 +125,24 @@ class KeyValueModel(Model):
         return after, KeyValueResult(after != state, state)
 
     def only_reads(self, command: Any, result: Any) -> bool:
-        """Whether nothing was changed; the result says so, and in which state."""
+        """Return whether the result reports that nothing changed."""
         return not bool(result.changed)
 
     def without_idle(self, operations: Sequence[Operation]) -> Sequence[Operation]:
-        """Leave out unknown writes of what nobody ever saw or expected."""
+        """Drop unknown writes of values that were never observed or expected."""
         return _without_unseen(operations, _key_value_writes, _key_value_sees)
 
 
 class StateMachineModel(Model):
-    """Any deterministic state machine as its own specification; a state is a snapshot.
+    """Uses a deterministic state machine as its own specification.
 
-    A refusal is a result like any other: `("refused", code)`. A command may be the `Entry` that it
-    was in the log, for machines that look at its time or index; any other is applied at index 1 and
-    time 0.
+    The states of the model are snapshots. A rejected command has the result `("refused", code)`. If
+    the machine reads an entry's time or index, pass the log `Entry` as the command; other commands
+    are applied at index 1 and time 0.
     """
 
     def __init__(self, factory: Callable[[], StateMachine[Any, Any, Any]]) -> None:
-        """Use machines that the factory makes."""
+        """Create the model from a state machine factory."""
         self._machine = factory()
         self._initial = snapshot_bytes(self._machine.snapshot())
         self._state = self._initial
@@ -145,7 +152,7 @@ class StateMachineModel(Model):
         return self._initial
 
     def step(self, state: Any, command: Any) -> tuple[Any, Any]:
-        """Put a machine into the state, and let it apply the command."""
+        """Restore the state into a machine and apply the command."""
         machine = self._machine
         if state != self._state:
             restore_bytes(machine, state)
@@ -159,7 +166,7 @@ class StateMachineModel(Model):
 
 
 def refused(refusal: CommandRejected) -> tuple[str, str]:
-    """Return a state machine's refusal as a result that can be compared."""
+    """Convert a state machine's rejection to a comparable result."""
     return "refused", refusal.code
 
 
@@ -171,10 +178,10 @@ def _without_unseen(
     writes: Callable[[Any], Any],
     sees: Callable[[Operation], Iterable[Any]],
 ) -> Sequence[Operation]:
-    """Leave out unknown operations whose value no kept operation saw or expected.
+    """Drop unknown operations whose value no retained operation observed or expected.
 
-    Sound for models in which whatever reads the state says what it found, and blind writes do not
-    care: taking such an operation out of an explanation changes no answer in it.
+    This is sound if every operation that reads the state returns what it found and blind writes
+    ignore the state. Removing such an operation from a linearization then changes no result.
     """
     kept = [operation for operation in operations if operation.returned is not None]
     left = [operation for operation in operations if operation.returned is None]

@@ -1,29 +1,30 @@
-"""Is there one order of all operations that explains what every client saw?
+"""A linearizability checker for client histories.
 
-What for: a history of concurrent calls is linearizable if each call can be given one moment between
-its begin and its end so that a system without concurrency, doing the calls in that order, would
-have answered the same. This is the promise of a Raft cluster to its clients, and it can be checked
-from the outside alone.
+A history is linearizable if each call can be assigned an instant between its invocation and its
+response, such that executing the calls sequentially in that order gives the same results. A Raft
+cluster guarantees this to its clients, and it can be checked from their observations alone.
 
-    verdict = check(KeyValueModel(), operations)
-    assert verdict, verdict.explain()
+```python
+verdict = check(KeyValueModel(), operations)
+assert verdict, verdict.explain()
+```
 
-Three layers, cheap before strong:
+The checker tries the cheaper method first:
 
-1. **Witness**: where the system says at which log index each call took effect, that order is tried
-   first, in one pass. Times and results are compared with what the clients saw, so a system that
-   lies about its indexes gains nothing; success is a proof, failure is none.
-2. **Search** (Wing and Gong, with Lowe's memory of configurations), for each key by itself: take
-   any call that may come next and whose result fits; step back at a dead end; never try the same
-   set of calls with the same state twice. A call that fits and, having had this result, changes
-   nothing in any state (a read) is taken at once and for good: an order in which it comes later
-   has an equal one in which it comes now.
-3. What exceeds its number of steps is `UNDECIDED`, which is not a success.
+1. **Witness**: if the system reports the log index of each call, that order is verified in one pass
+against the observed times and results. Wrong indexes therefore cannot hide a violation. Success
+proves linearizability; failure proves nothing.
+2. **Search** (Wing and Gong, with Lowe's memoization), key by key: pick a call that may come next
+and whose result fits, backtrack at a dead end, and never revisit the same set of calls in the same
+state. A read that fits is placed immediately and permanently, because any order that places it
+later has an equivalent that places it now.
+3. A search that exceeds its step limit returns `UNDECIDED`, which is not a success.
 
-Unknown outcomes (`returned` is None) may be taken at any time after their begin, or never.
+A call with an unknown outcome (`returned` is None) may be placed anywhere after its invocation, or
+omitted.
 
-Theory: Wing and Gong, "Testing and verifying concurrent objects" (1993); Lowe, "Testing for
-linearizability" (2017); Athalye's Porcupine; etcd's robustness tests for the witness.
+See Wing and Gong, "Testing and verifying concurrent objects" (1993); Lowe, "Testing for
+linearizability" (2017); Athalye's Porcupine; and etcd's robustness tests for the witness.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ _SHOWN = 12
 
 
 class Answer(enum.Enum):
-    """What a check has found."""
+    """The outcome of a linearizability check."""
 
     LINEARIZABLE = "linearizable"
     VIOLATED = "not linearizable"
@@ -49,10 +50,13 @@ class Answer(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """True in a condition if an order was found.
+    """The result of a check, which is truthy if the history is linearizable.
 
-    Otherwise `prefix` is the longest order that fits, `stuck` the call that must come next and
-    cannot, and `state` what it would have met. `steps` counts how many the model has done.
+    Attributes:
+        steps: The number of model steps executed.
+        prefix: On failure, the longest order that fits.
+        stuck: On failure, the call that must come next but does not fit.
+        state: On failure, the state that `stuck` would have seen.
     """
 
     answer: Answer
@@ -66,7 +70,7 @@ class Verdict:
         return self.answer is Answer.LINEARIZABLE
 
     def explain(self) -> str:
-        """Say what was found, in lines."""
+        """Return a multi-line explanation of the verdict."""
         lines = [f"{self.answer.value} after {self.steps:,} steps"]
         if self.answer is not Answer.LINEARIZABLE:
             lines[0] += f", key {self.key!r}"
@@ -81,7 +85,11 @@ class Verdict:
 
 
 def check(model: Model, operations: Iterable[Operation], *, steps_max: int = STEPS_MAX) -> Verdict:
-    """Check a history: by its witness if it has one that holds, else by search, key by key."""
+    """Check whether a history is linearizable.
+
+    The order of the log indexes is tried first. If that fails, the checker searches key by key for
+    at most `steps_max` steps.
+    """
     history = list(operations)
     witness = check_witness(model, history)
     if witness is not None and witness:
@@ -90,17 +98,17 @@ def check(model: Model, operations: Iterable[Operation], *, steps_max: int = STE
 
 
 def check_witness(model: Model, operations: Sequence[Operation]) -> Verdict | None:
-    """Try the order of the indexes; None if a call that returned has none.
+    """Check the order of the log indexes; return None if a completed call has none.
 
-    Unknown outcomes without an index are taken to have had no effect. A failure only says that this
-    order does not explain the history.
+    Calls with an unknown outcome and no index are assumed to have had no effect. A failure rules
+    out only this order.
     """
     ordered = [one for one in operations if one.index is not None]
     if any(one.returned is not None and one.index is None for one in operations):
         return None
     ordered.sort(key=_place)
     states: dict[Hashable, Any] = {}
-    newest = 0  # the latest begin so far
+    newest = 0  # The latest invocation so far.
     for steps, one in enumerate(ordered, 1):
         key = one.key
         state = states[key] if key in states else model.initial()
@@ -116,7 +124,7 @@ def check_witness(model: Model, operations: Sequence[Operation]) -> Verdict | No
 def check_by_search(
     model: Model, operations: Iterable[Operation], *, steps_max: int = STEPS_MAX
 ) -> Verdict:
-    """Search for an order, for each key by itself; the first key without one ends the search."""
+    """Search for a valid order key by key, stopping at the first key that has none."""
     by_key: dict[Hashable, list[Operation]] = {}
     for one in operations:
         by_key.setdefault(one.key, []).append(one)
@@ -135,11 +143,11 @@ def _place(one: Operation) -> tuple[int, bool, int]:
 
 
 class _Search:
-    """One key. Calls and returns stand in one doubly linked list, in the order of time.
+    """The search for one key, over a time-ordered linked list of calls and returns.
 
-    Nodes: 2n + 1 is the call and 2n + 2 the return of operation n, 0 the head. An operation that
-    has been given its place is lifted out of the list. What must be placed next stands before the
-    first return that is left. Unknown operations have no return and may stay in the list.
+    Node 2n + 1 is the call and node 2n + 2 the return of operation n; node 0 is the head. A placed
+    operation is unlinked. The candidates for the next place precede the first remaining return.
+    Unknown operations have no return and may stay in the list.
     """
 
     def __init__(
@@ -154,8 +162,8 @@ class _Search:
             one.returned is not None and model.only_reads(one.command, one.result)
             for one in self._operations
         ]
-        # The bit of an operation in the set of those placed, for completed ones and unknown ones
-        # apart: the first are placed nearly in order, so `_base` and a few bits name the set.
+        # Completed and unknown operations have separate bit sets. Completed ones are placed nearly
+        # in order, so `_base` and a few bits identify their set.
         self._bit: list[int] = []
         numbers = [0, 0]
         for one in self._operations:
@@ -175,13 +183,13 @@ class _Search:
         self._best: tuple[list[int], Any, int] = ([], self._state, 0)
 
     def run(self) -> Verdict:
-        """Search until an order is found, everything was tried, or there were too many steps."""
+        """Search until an order is found, all orders fail, or the step limit is reached."""
         nodes, operations = self._next, self._operations
         tried = set()
-        # Of each placement by choice: how far the order was, where to go on, and what was placed.
+        # Each choice point holds the depth, the position to resume at, and the placed set.
         choices: list[tuple[int, int, bool, Any, tuple[int, int, int]]] = []
         self._settle()
-        cursor, unknown = nodes[0], False  # completed calls are tried before unknown ones
+        cursor, unknown = nodes[0], False  # Completed calls are tried before unknown ones.
         while self._left:
             if self._steps > self._steps_max:
                 return self._verdict(Answer.UNDECIDED)
@@ -233,12 +241,12 @@ class _Search:
         self._steps += 1
         one = self._operations[number]
         after, result = self._model.step(self._state, one.command)
-        if one.returned is None:  # One that changes nothing explains nothing.
+        if one.returned is None:  # An unknown no-op explains nothing.
             return _NO_FIT if after == self._state else after
         return after if result == one.result else _NO_FIT
 
     def _settle(self) -> None:
-        """Place every call that may come next, fits, and changes nothing in any state."""
+        """Place every read-only call that may come next and fits."""
         operations, step, state = self._operations, self._model.step, self._state
         nodes, only_reads = self._next, self._only_reads
         cursor = nodes[0]
@@ -249,13 +257,13 @@ class _Search:
                 self._steps += 1
                 one = operations[number]
                 if step(state, one.command)[1] == one.result:
-                    if following == cursor + 1:  # Its own return: what is behind may come next.
+                    if following == cursor + 1:  # Skip the call's own return.
                         following = nodes[following]
                     self._place(number)
             cursor = following
 
     def _place(self, number: int) -> None:
-        """Lift an operation out of the list and into the order."""
+        """Unlink an operation and append it to the order."""
         nodes, previous = self._next, self._previous
         call = 2 * number + 1
         before, after = previous[call], nodes[call]
@@ -274,7 +282,7 @@ class _Search:
         self._placed = placed
 
     def _undo(self, depth: int, state: Any, placed: tuple[int, int, int]) -> None:
-        """Put the operations behind the depth back into the list, the last one first."""
+        """Relink the operations beyond `depth`, in reverse order."""
         nodes, previous = self._next, self._previous
         while len(self._order) > depth:
             number = self._order.pop()

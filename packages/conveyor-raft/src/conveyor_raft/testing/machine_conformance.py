@@ -1,15 +1,17 @@
-"""What every state machine promises, as checks that anybody can run over one.
+"""Conformance checks for state machines.
 
-    @pytest.mark.parametrize("check", MACHINE_CHECKS, ids=lambda check: check.__name__)
-    async def test_it_keeps_the_contract(check):
-        await check(MyMachine, [Deposit("ann", 5), Withdraw("bob", 99), ...])
+```python
+@pytest.mark.parametrize("check", MACHINE_CHECKS, ids=lambda check: check.__name__)
+async def test_conformance(check):
+    await check(MyMachine, [Deposit("ann", 5), Withdraw("bob", 99), ...])
+```
 
-A check gets what makes an empty machine, and some tens of commands, refused ones among them; the
-better they cover what the machine does, the more is checked. `simulate` goes further, with draws of
-commands, crashes and snapshots at any time.
+Each check takes a factory for empty machines and a few dozen commands, including some that the
+machine rejects. The checks cover only the behavior that these commands exercise. `simulate` goes
+further, with random commands, crashes and snapshots.
 
-What no check can show: that `apply` reads no clock, no chance and no order of a set of strings.
-Two runs that differ are found; run the checks under several values of `PYTHONHASHSEED`.
+No check can prove that `apply` is independent of clocks, randomness and the iteration order of
+sets; they only detect runs that differ. Run them with several values of `PYTHONHASHSEED`.
 """
 
 from __future__ import annotations
@@ -33,7 +35,7 @@ MachineCheck = Callable[[MakeMachine, Sequence[Any]], Awaitable[None]]
 async def commands_are_the_same_after_their_way_through_the_log(
     make: MakeMachine, commands: Sequence[Any]
 ) -> None:
-    """Bytes come back as an equal command, whose bytes are equal."""
+    """Check that encoding and decoding a command preserves it and its bytes."""
     codec = command_codec(make())
     for command in commands:
         data = codec.encode_command(command)
@@ -45,7 +47,7 @@ async def commands_are_the_same_after_their_way_through_the_log(
 async def equal_entries_give_equal_results_and_equal_states(
     make: MakeMachine, commands: Sequence[Any]
 ) -> None:
-    """On two machines that know nothing of each other; snapshots are compared by their bytes."""
+    """Check that two independent machines produce equal results and snapshot bytes."""
     one, other = make(), make()
     for entry in _entries(make, commands):
         expect(_apply(other, entry), _apply(one, entry), f"the result of entry {entry.index}")
@@ -55,7 +57,7 @@ async def equal_entries_give_equal_results_and_equal_states(
 async def a_restored_machine_goes_on_as_the_first_one(
     make: MakeMachine, commands: Sequence[Any]
 ) -> None:
-    """From any entry on, on a machine that held something else before."""
+    """Check that a machine restored over other state behaves like the original."""
     entries = _entries(make, commands)
     for cut in {0, 1, len(entries) // 2, len(entries)}:
         first, second = make(), make()
@@ -72,9 +74,9 @@ async def a_restored_machine_goes_on_as_the_first_one(
 
 
 async def a_snapshot_is_of_one_moment(make: MakeMachine, commands: Sequence[Any]) -> None:
-    """It changes nothing, and what is applied afterwards does not change it.
+    """Check that a snapshot neither changes the state nor reflects later entries.
 
-    A snapshot that is a writer is written in another thread, as nodes do.
+    A snapshot writer runs in another thread, as it does in a node.
     """
     machine, entries = make(), _entries(make, commands)
     half = len(entries) // 2
@@ -90,7 +92,7 @@ async def a_snapshot_is_of_one_moment(make: MakeMachine, commands: Sequence[Any]
 
 
 async def a_refused_command_changes_nothing(make: MakeMachine, commands: Sequence[Any]) -> None:
-    """`CommandRejected` is raised before anything was changed."""
+    """Check that a command that raises `CommandRejected` leaves the state unchanged."""
     machine = make()
     for entry in _entries(make, commands):
         before = _bytes(machine)
@@ -102,7 +104,7 @@ async def a_refused_command_changes_nothing(make: MakeMachine, commands: Sequenc
 
 
 async def results_can_be_given_a_second_time(make: MakeMachine, commands: Sequence[Any]) -> None:
-    """As plain values, or by the machine's own codec; sessions need it."""
+    """Check that results can be serialized, which client sessions require."""
     machine = make()
     codec: ResultCodec = machine if isinstance(machine, ResultCodec) else PlainResults()
     for entry in _entries(make, commands):
@@ -122,7 +124,7 @@ async def results_can_be_given_a_second_time(make: MakeMachine, commands: Sequen
 
 
 async def batches_do_what_single_entries_do(make: MakeMachine, commands: Sequence[Any]) -> None:
-    """However entries are divided; for machines with `apply_batch`."""
+    """Check that `apply_batch`, if defined, matches `apply` for any batch size."""
     batched = make()
     if not isinstance(batched, BatchStateMachine):
         return
@@ -152,7 +154,7 @@ MACHINE_CHECKS: tuple[MachineCheck, ...] = (
 
 
 def _entries(make: MakeMachine, commands: Sequence[Any]) -> list[Entry[Any]]:
-    """Return entries as a node makes them: each command decoded anew, time passing."""
+    """Return entries as a node builds them, with decoded commands and advancing time."""
     codec = command_codec(make())
     return [
         Entry(index, 1 + index // 10, 1_000 * index, codec.decode_command(data))

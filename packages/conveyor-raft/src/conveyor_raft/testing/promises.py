@@ -1,11 +1,9 @@
-"""What must hold of reads and of transfers of leadership.
+"""Invariants of reads and leadership transfers.
 
-Rules checked:
-
-* read safety: a read that may run sees everything that was acknowledged before it was asked;
-* lease safety: while a node holds the lease, in true time, nobody else does and nobody leads a
-  later term;
-* every waiter is told: a read and a transfer end exactly once, unless their node's process ends.
+* Read safety: a read sees everything that was acknowledged before it was requested.
+* Lease safety: while a node holds the lease in real time, no other node holds one or leads a later
+term.
+* Every waiter is told: each read and transfer completes exactly once, unless its node crashes.
 """
 
 from __future__ import annotations
@@ -18,12 +16,12 @@ from conveyor_raft.testing.violated import Violated
 
 
 class Promises:
-    """The account of reads and transfers of one run. `acknowledged`: the newest such index."""
+    """Tracks reads and transfers. `acknowledged` is the highest acknowledged index."""
 
     def __init__(
         self, nodes: Mapping[int, SimulatedNode], local: Callable[[SimulatedNode], int]
     ) -> None:
-        """Begin with nobody waiting."""
+        """Start with no pending requests."""
         self._nodes = nodes
         self._local = local
         self.acknowledged = 0
@@ -33,11 +31,11 @@ class Promises:
         return len(self._open)
 
     def on_asked(self, node: SimulatedNode, token: int) -> None:
-        """A read or a transfer begins at a node."""
+        """Record the start of a read or a transfer."""
         self._open[token] = node.node_id, self.acknowledged
 
     def on_read(self, node: SimulatedNode, token: int, outcome: ReadOutcome) -> None:
-        """A read has ended."""
+        """Check a completed read."""
         _, acknowledged = self._end(token)
         if isinstance(outcome, ReadReady) and node.state_index < acknowledged:
             raise Violated(
@@ -47,17 +45,17 @@ class Promises:
             )
 
     def on_transfer(self, token: int) -> None:
-        """A transfer has ended."""
+        """Record a completed transfer."""
         self._end(token)
 
     def on_crash(self, node: SimulatedNode) -> None:
-        """The tokens of a process end with it."""
+        """Drop the pending requests of a crashed node."""
         self._open = {
             token: asked for token, asked in self._open.items() if asked[0] != node.node_id
         }
 
     def check_leases(self, node: SimulatedNode) -> None:
-        """Look at all nodes as they are at this moment; one of them has just had an event."""
+        """Check lease safety across all nodes after an event on one of them."""
         if node.core.role is not RaftRole.LEADER and node.core.has_lease(self._local(node)):
             raise Violated(
                 "lease safety", f"node {node.node_id} holds a lease and does not lead any more"
@@ -67,7 +65,7 @@ class Promises:
             for other in self._nodes.values()
             if other.core.role is RaftRole.LEADER and not other.down
         ]
-        if len(leaders) < 2:  # who leads alone disturbs nobody
+        if len(leaders) < 2:  # A sole leader cannot conflict with another.
             return
         holders = [leader for leader in leaders if leader.core.has_lease(self._local(leader))]
         for holder in holders:

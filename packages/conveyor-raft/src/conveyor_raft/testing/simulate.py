@@ -1,4 +1,4 @@
-"""The simulator as a function: any user's state machine under all faults, in a test of theirs."""
+"""Runs a state machine in the fault-injecting simulator, for use in tests."""
 
 from __future__ import annotations
 
@@ -9,12 +9,11 @@ from conveyor_raft.testing.workload import Workload, workload_name
 
 
 class SimulationFailed(AssertionError):  # noqa: N818 - the name is the sentence
-    """A rule did not hold in a seed; the text says which, where, and how to see it again."""
+    """An invariant was violated. The message includes the command that replays the seed."""
 
     def __init__(self, seed: int, failure: str, command: str) -> None:
         super().__init__(
-            f"seed {seed}: {failure}\n"
-            f"  replay: {command}\n  make it smaller: the same with --shrink"
+            f"seed {seed}: {failure}\n  replay: {command}\n  to minimize the run, add --shrink"
         )
         self.seed = seed
 
@@ -22,20 +21,35 @@ class SimulationFailed(AssertionError):  # noqa: N818 - the name is the sentence
 def simulate(
     workload: Workload, *, seeds: Iterable[int] = range(20), events: int = 5_000
 ) -> dict[str, int]:
-    """Run a workload through whole clusters, each seed with faults of its own.
+    """Run a workload in simulated clusters with injected faults.
 
-    Every seed draws a cluster of 1 to 7 nodes, and what goes wrong with disks, links, processes and
-    clocks. After each event the rules of Raft are checked, and these of the state machine: equal
-    entries give equal results and equal snapshots on all nodes; a snapshot restores what it was
-    taken from; every command can be applied; a call in a session takes effect once; all answers
-    together are linearizable; `Workload.check` holds. Returns the counters of all that happened.
+    Each seed determines a cluster of 1 to 7 nodes and its disk, network, process and clock faults.
+    The simulator checks the Raft invariants after every event. It also checks these properties of
+    your state machine:
+
+    - Equal entries give equal results and snapshots on all nodes.
+    - A snapshot restores the state that it was taken from.
+    - Every command can be applied.
+    - A call in a session takes effect once.
+    - The history of all calls is linearizable.
+    - `Workload.check` passes.
+
+    Args:
+        workload: Describes the state machine and generates its commands.
+        seeds: The seeds to run.
+        events: The number of events per seed.
+
+    Returns:
+        Event counters by name, summed over all seeds.
 
     Raises:
-        SimulationFailed: something did not hold.
-        TypeError: the workload is none, or a class instead of its object.
+        SimulationFailed: An invariant was violated.
+        TypeError: `workload` is not an instance of `Workload`.
     """
     if not isinstance(workload, Workload):
-        raise TypeError(f"{workload!r} is no Workload; give an object of your subclass of it")
+        raise TypeError(
+            f"{workload!r} is not a Workload; pass an instance of your Workload subclass"
+        )
     total: dict[str, int] = {}
     for seed in seeds:
         result = run_seed(seed, events=events, workload=workload)

@@ -1,8 +1,8 @@
-"""A node without an event loop: the real core, a simulated disk and a simulated state machine.
+"""A node without an event loop: the real core with a simulated disk and state machine.
 
-It obeys the order that `Output` describes and nothing else; when each step happens is up to the
-caller (the simulator draws it, a script says it). Whatever the state machine is (`hosted`), two
-nodes that applied the same number of entries must agree on its digest, one integer.
+It enforces only the ordering that `Output` specifies. The caller, either the simulator or a script,
+decides when each step happens. Two nodes that have applied the same number of entries must have the
+same state digest (see `hosted`).
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from conveyor_raft.testing.hosted import RunningChecksum, SimulatedMachine
 
 
 class SimulatedNode:
-    """One member. `core` is replaced at each restart; `life` counts the restarts."""
+    """One member. Each restart replaces `core` and increments `life`."""
 
     __slots__ = (
         "applying",
@@ -56,7 +56,7 @@ class SimulatedNode:
         pipelined: bool = False,
         new_machine: Callable[[], SimulatedMachine] = RunningChecksum,
     ) -> None:
-        """Prepare a disk and start on it at time 0."""
+        """Create the disk and start the node at time 0."""
         self.identity = identity
         self.node_id: int = identity.node_id
         self.options = options
@@ -69,11 +69,11 @@ class SimulatedNode:
 
     @property
     def state(self) -> int:
-        """What the state machine stands at, in one number."""
+        """The digest of the state machine."""
         return self.machine.digest
 
     def start(self, now_ms: int) -> None:
-        """Begin a life with what the disk has."""
+        """Start the node from the contents of its disk."""
         self.life += 1
         self.down = False
         stored = self.disk.snapshot
@@ -81,7 +81,7 @@ class SimulatedNode:
         if stored is not None:
             self.machine.restore(stored.state)
         self.state_index: int = 0 if stored is None else stored.meta.index
-        self.held: deque[tuple[int, Message]] = deque()  # wait for a write
+        self.held: deque[tuple[int, Message]] = deque()  # Messages waiting for a write.
         self.applying: deque[list[Frame]] = deque()
         self.installing: SnapshotMeta | None = None
         self.staged: dict[SnapshotMeta, Any] = {}
@@ -89,12 +89,12 @@ class SimulatedNode:
         self.core = RaftCore(self.identity, self.options, self.random, self.disk.load(), now_ms)
 
     def crash(self, kept_writes: int) -> None:
-        """Lose everything but the disk; some writes on their way still reach it."""
+        """Discard all volatile state. `kept_writes` pending writes still reach the disk."""
         self.disk.crash(kept_writes)
         self.down = True
 
     def take(self) -> Output:
-        """Take the core's output and do what needs no time; `messages` is what may leave now."""
+        """Take the core's output and perform its instantaneous steps."""
         disk = self.disk
         out = self.core.take(write=self.pipelined or not disk.pending)
         write = out.write
@@ -113,7 +113,7 @@ class SimulatedNode:
         return out
 
     def complete_write(self) -> list[Message]:
-        """Let the oldest write become durable; return the messages that waited for it."""
+        """Make the oldest write durable and return the messages that waited for it."""
         completed = self.disk.complete()
         released = []
         while self.held and self.held[0][0] <= completed:
@@ -126,7 +126,7 @@ class SimulatedNode:
         self.core.on_write_failed(self.disk.pending[0][0].write_id)
 
     def apply_next(self) -> list[Frame]:
-        """Apply the oldest range, or restore what was installed; return what was applied."""
+        """Apply the next range or restore a pending snapshot; return the applied frames."""
         if self.installing is not None:
             meta, self.installing = self.installing, None
             self.applying.clear()
@@ -146,7 +146,7 @@ class SimulatedNode:
         return frames
 
     def capture_snapshot(self) -> StoredSnapshot:
-        """Return the state as it is."""
+        """Return a snapshot of the current state."""
         meta = self.core.describe_snapshot(LogIndex(self.state_index))
         return StoredSnapshot(meta, self.machine.capture())
 
@@ -156,7 +156,7 @@ class SimulatedNode:
         self.core.on_snapshot_created(snapshot.meta)
 
     def receive_snapshot(self, message: Message, state: Any) -> bool:
-        """Take a whole snapshot from the leader; tell whether the core accepted it."""
+        """Deliver a complete snapshot and return whether the core accepted it."""
         install = message.body
         assert isinstance(install, InstallSnapshot)
         accepted_before = self.core.snapshot

@@ -1,1 +1,1 @@
-"""What a storage does when the machine under it crashes: recorded, rebuilt, damaged and proven."""
+"""Crash testing for log storages: record I/O, rebuild and damage disks, and verify them."""

@@ -1,16 +1,17 @@
-"""The crash harness: does a storage keep what it has acknowledged, whatever happens to its machine?
+"""Check that a log storage keeps acknowledged writes through crashes and disk faults.
 
-    python -m conveyor_raft.testing.crash                 the quick form, about a minute
-    python -m conveyor_raft.testing.crash --full          at least 20,000 crash images, and the rest
-    python -m conveyor_raft.testing.crash --replay DIR    one disk that a run has kept
-    python -m conveyor_raft.testing.crash --storage package.module:Class     somebody else's storage
+    python -m conveyor_raft.testing.crash                 quick run, about a minute
+    python -m conveyor_raft.testing.crash --full          all parts, at least 20,000 crash images
+    python -m conveyor_raft.testing.crash --replay DIR    recheck a disk saved by a failed run
+    python -m conveyor_raft.testing.crash --storage package.module:Class     test your own storage
 
-The parts: `images` (crash images), `damage` (flipped bits, files cut or gone), `faults` (errors and
-full disks), `kills` (SIGKILL), `power` (real power cuts). `self-test` records a storage that does
-not flush its commits; if its losses are not found, the run proves nothing and fails.
+The parts are `images` (crash images), `damage` (flipped bits, truncated or missing files), `faults`
+(I/O errors and full disks), `kills` (SIGKILL) and `power` (real power cuts). `self-test` records a
+storage that does not flush its commits; the run fails unless it detects those losses.
 
-The storage is called with a directory and must be a `LogStorage` that is built on files and the
-`sqlite3` of this Python. Exit code 1: something was lost, refused or suspected without reason.
+The storage class is called with a directory. It must be a `LogStorage` built on files and this
+interpreter's `sqlite3`. Exit code 1 means that the storage lost data, failed to open, or reported
+damage that did not exist.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ _NOTICED = ("lost", "false alarm", "refused", "suspect")
 
 
 def run(options: argparse.Namespace) -> Report:
-    """Do all tasks and tell how it goes."""
+    """Run all tasks and print the progress."""
     amounts = FULL if options.full else QUICK
     tasks = [
         Task(part, options.seed + life, amount, str(options.keep), options.storage)
@@ -64,7 +65,7 @@ def run(options: argparse.Namespace) -> Report:
 
 
 def replay(folder: Path, storage: str) -> int:
-    """Judge one kept disk again."""
+    """Recheck one saved disk."""
     case, disk = read_case(folder)
     known = states_of(make_plan(case.seed, case.length))
     scratch = Path(tempfile.mkdtemp(prefix="crash-replay-"))
@@ -85,7 +86,7 @@ def replay(folder: Path, storage: str) -> int:
 
 
 def conclude(report: Report, options: argparse.Namespace) -> int:
-    """Print what was found; return the exit code."""
+    """Print the results and return the exit code."""
     for name, number in sorted(report.counts.items()):
         print(f"  {name}: {number:,}")
     for part, reason in report.skipped.items():
@@ -120,9 +121,11 @@ def main(arguments: list[str] | None = None) -> int:
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("--full", action="store_true", help="everything, for tens of minutes")
-    parser.add_argument("--part", choices=sorted(FULL), help="one part only")
-    parser.add_argument("--seed", type=int, default=1, help="of the first life")
+    parser.add_argument(
+        "--full", action="store_true", help="Run all parts in full (tens of minutes)."
+    )
+    parser.add_argument("--part", choices=sorted(FULL), help="Run only this part.")
+    parser.add_argument("--seed", type=int, default=1, help="The seed of the first run.")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes")
     parser.add_argument("--storage", default=_OURS, metavar="MODULE:CLASS")
     parser.add_argument("--keep", type=Path, default=Path("crash-failures"), metavar="DIR")

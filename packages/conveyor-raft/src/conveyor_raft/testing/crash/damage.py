@@ -1,10 +1,11 @@
-"""Damage at rest: flipped bits, files cut short, files gone; over everything that a storage keeps.
+"""Damages stored files by flipping bits, truncating them or deleting them.
 
-What is tried: a life ends in good order, or the process is killed at a random acknowledged step;
-then one thing is damaged, and the storage must say so, or show that nothing was lost. It is also
-tried with the power gone and with it everything that was not flushed, the last seals among it: then
-a bit that flips in the last transactions of the write-ahead log looks like a torn write to anybody,
-and every bit before them must be noticed.
+The storage is closed cleanly or killed after a random acknowledged step, and then one file is
+damaged. The storage must either report the damage or show that nothing was lost.
+
+A third variant simulates a power cut that drops all unflushed data, including the latest seals. A
+bit flip in the last transactions of the write-ahead log is then indistinguishable from a torn
+write, but every earlier flip must be detected.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ _BAD = {DiskVerdict.LOST, DiskVerdict.REFUSED}
 
 
 class _Nothing(random.Random):
-    """Keeps nothing that was not flushed."""
+    """A random source that makes a crash drop all unflushed data."""
 
     def randrange(self, *_: int) -> int:  # type: ignore[override]
         return 0
@@ -38,7 +39,7 @@ class _Nothing(random.Random):
 
 
 class DamageRun:
-    """One life, and so many damages to what it leaves behind."""
+    """Runs a storage once and damages its files in many ways."""
 
     def __init__(self, seed: int, scratch: Path, keep: Path, storage: str) -> None:
         self._seed = seed
@@ -49,7 +50,7 @@ class DamageRun:
         self.report = Report()
 
     async def run(self, damages: int) -> Report:
-        """Damage what a process leaves that ended, that was killed, or that lost its power."""
+        """Damage the files left by a clean shutdown, a kill and a power cut."""
         steps = make_plan(self._seed, PLAN_LENGTH)
         recorder = await record(self._make, self._scratch / "life", steps)
         shutil.rmtree(self._scratch / "life")
@@ -121,7 +122,7 @@ class DamageRun:
                 size = self._chance.randrange(0, len(content), SECTOR_BYTES)
                 yield f"cut {path} {size}", {**image, path: content[:size]}
                 continue
-            # Headers are small, and more depends on them.
+            # Favor headers, which are small but critical.
             near = self._chance.random() < 0.3
             position = self._chance.randrange(min(len(content), 128) if near else len(content))
             flipped = _flipped(content, position, self._chance.randrange(8))
@@ -135,7 +136,7 @@ def _flipped(content: bytes, position: int, bit: int) -> bytes:
 
 
 def _last_transactions(wal: bytes) -> int:
-    """Return where the last two transactions of a write-ahead log begin."""
+    """Return the offset of the last two transactions in a write-ahead log."""
     (page_bytes,) = struct.unpack_from(">I", wal, 8)
     salts = wal[16:24]
     ends = [32]

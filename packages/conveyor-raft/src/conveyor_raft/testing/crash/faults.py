@@ -1,9 +1,9 @@
-"""A disk that refuses: an error, or no space, at the n-th operation of a life.
+"""Injects an I/O error or a full disk at the n-th file operation of a run.
 
-What is tried: the n-th operation fails with EIO, once; or no operation that needs space succeeds
-from the n-th on, for a while. A storage that finds no room must leave everything as it was, so the
-step is tried again until it succeeds; after any other refusal it must accept nothing more. Either
-way what it has acknowledged is there afterwards, and it does not suspect itself.
+Either the n-th operation fails once with EIO, or operations that need space fail for a while from
+the n-th onward. On a full disk the storage must stay unchanged, so the step is retried until it
+succeeds. After any other error the storage must reject all further writes. In both cases
+acknowledged writes must survive, and the storage must not report damage.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _NEEDS_SPACE = (Create, MakeDirectory, WriteBytes)
 
 
 class FaultRun:
-    """One life, lived again and again with a fault at another place."""
+    """Repeats one run with a fault at a different operation each time."""
 
     def __init__(self, seed: int, scratch: Path, keep: Path, storage: str) -> None:
         self._seed = seed
@@ -48,7 +48,7 @@ class FaultRun:
         self.report = Report()
 
     async def run(self, points: int, offset: int = 0) -> Report:
-        """Try each kind of fault at so many places, evenly spread over the life."""
+        """Inject each kind of fault at `points` evenly spaced operations."""
         recorder = await record(self._make, self._scratch / "life", self._steps)
         shutil.rmtree(self._scratch / "life")
         stride = max(1, recorder.count // points)
@@ -88,7 +88,7 @@ class FaultRun:
 
 
 async def _live_on(storage: LogStorage, steps: list[Step]) -> tuple[int, str]:
-    """Perform steps, each as often as it takes; return how many, and what should not have been."""
+    """Run the steps with retries; return the number acknowledged and any violation."""
     acknowledged = 0
     try:
         await storage.open(NODE)
@@ -99,7 +99,7 @@ async def _live_on(storage: LogStorage, steps: list[Step]) -> tuple[int, str]:
                 await storage.open(NODE)
             acknowledged = number
     except StorageError:
-        pass  # It could not be opened; that is for the next start.
+        pass  # Opening failed. The next start is checked instead.
     except Exception as error:
         return acknowledged, f"it raised {type(error).__name__}: {error}"
     finally:
@@ -119,7 +119,7 @@ async def _insist(storage: LogStorage, step: Step) -> bool:
 
 
 async def _accepts_more(storage: LogStorage, acknowledged: int) -> str:
-    """A storage that has failed must not take a vote any more."""
+    """Return a violation if a failed storage still accepts a vote."""
     try:
         await storage.write(Write(0, HardState(Term(1 << 40), None), None, None, ()))
     except StorageError:

@@ -1,8 +1,8 @@
-"""Crash images: the disks that power cuts at any moment of a recorded life may leave behind.
+"""Crash images: the disk states that a power cut during a recorded run can leave.
 
-What is tried: at a random operation of the life, a random subset of what was not flushed is kept;
-the storage is opened on it, and sometimes written to and opened again. Of some images the recovery
-itself is recorded, and cut by a second crash.
+At a random operation, a random subset of the unflushed data is kept. The storage is opened on that
+image, and sometimes written to and reopened. For some images, the recovery is itself recorded and
+interrupted by a second crash.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _RECOVERY_IMAGES = 8
 
 
 class ImageRun:
-    """One life, and so many images of it."""
+    """Records one run and checks many crash images of it."""
 
     def __init__(self, seed: int, scratch: Path, keep: Path, storage: str) -> None:
         self._seed = seed
@@ -43,7 +43,7 @@ class ImageRun:
         self.report = Report()
 
     async def run(self, part: str, images: int, recorded_with: str | None = None) -> Report:
-        """Record with a storage, and judge with another one if that is to be found out."""
+        """Record a run, optionally with another storage, and check its crash images."""
         steps = make_plan(self._seed, PLAN_LENGTH)
         make = self._make if recorded_with is None else find_storage(recorded_with)
         recorder = await record(make, self._scratch / "life", steps)
@@ -86,7 +86,7 @@ class ImageRun:
     async def _recover(
         self, part: str, image: Image, case: Case, between: tuple[State, State]
     ) -> None:
-        """Crash again while the storage opens what the first crash has left."""
+        """Crash again while the storage recovers from the first crash."""
         root = self._scratch / "recovery"
         write_image(image, root)
         with recording(root) as recorder:
@@ -104,7 +104,7 @@ class ImageRun:
 
 
 def replayed(operations: list[Operation]) -> tuple[Disk, int]:
-    """Return the disk after the operations, and how many steps were acknowledged by then."""
+    """Return the disk after the operations and the number of acknowledged steps."""
     disk, acknowledged = Disk(), 0
     for operation in operations:
         disk.apply(operation)
@@ -116,7 +116,7 @@ def replayed(operations: list[Operation]) -> tuple[Disk, int]:
 async def judged(
     make: MakeStorage, image: Image, root: Path, between: tuple[State, State], *, deeper: bool
 ) -> Judgement:
-    """Put an image on a real disk, and judge what the storage makes of it."""
+    """Write an image to a real disk and check how the storage recovers from it."""
     write_image(image, root)
     try:
         return await judge_crash(make, root / DATA, *between, deeper=deeper)
