@@ -38,7 +38,7 @@ def words(cells: list[str]) -> list[str]:
 
 def test_every_output_is_in_the_table():
     """In the order of the fields is asked too much; all of them is not."""
-    rows = table("| field | what it is | waits for |")
+    rows = table("| Field | Content | Waits for |")
     assert sorted(words([row[0] for row in rows])) == sorted(
         field.name for field in dataclasses.fields(Output)
     )
@@ -47,8 +47,8 @@ def test_every_output_is_in_the_table():
 @pytest.mark.parametrize(
     "head",
     [
-        "| message | leaves | why |",
-        "| message | follower | pre-candidate, candidate | leader |",
+        "| Message | Sent | Reason |",
+        "| Message | Follower | Pre-candidate, candidate | Leader |",
     ],
 )
 def test_every_message_is_in_the_tables(head):
@@ -60,15 +60,15 @@ def test_every_message_is_in_the_tables(head):
 
 def test_every_role_and_state_is_in_the_tables():
     """The objects that a node and a follower's progress can be."""
-    roles = words([row[0] for row in table("| role | has | its deadline means |")])
+    roles = words([row[0] for row in table("| Role | State | On its deadline |")])
     assert roles == ["".join(map(str.title, role.name.split("_"))) for role in RaftRole]
-    states = words([row[0] for row in table("| state | means | ends |")])
+    states = words([row[0] for row in table("| State | Meaning | Ends on |")])
     assert all(hasattr(progress, name) for name in states)
 
 
 def test_every_fault_is_in_the_table():
     """By the knobs that draw it; a knob that does not exist is named by nobody."""
-    named = words([row[1] for row in table("| fault | knob | drawn from |")])
+    named = words([row[1] for row in table("| Fault | Setting | Range |")])
     assert sorted(named) == sorted({field.name for field in dataclasses.fields(Knobs)} - CLUSTER)
 
 
@@ -81,4 +81,4 @@ def test_every_rule_is_in_the_table():
                 name = node.args[0]
                 assert isinstance(name, ast.Constant), f"a rule of {file.name} has no fixed name"
                 raised.add(name.value)
-    assert sorted(row[0] for row in table("| rule | says |")) == sorted(raised)
+    assert sorted(row[0] for row in table("| Invariant | Meaning |")) == sorted(raised)

@@ -1,7 +1,7 @@
-"""What a check of a conformance kit says when something is not as promised.
+"""Assertions for the conformance checks.
 
-A check is an async function that raises `NotKept`, an `AssertionError` with both values in words,
-so that any test runner can run it and nobody needs one.
+A check is an async function that raises `NotKept`, an `AssertionError` that shows the expected and
+actual values. It therefore runs with any test runner, or with none.
 """
 
 from __future__ import annotations
@@ -11,11 +11,11 @@ from contextlib import contextmanager
 
 
 class NotKept(AssertionError):  # noqa: N818 - a sentence about the promise
-    """Something that the port promises does not hold."""
+    """An implementation violates a guarantee of its interface."""
 
 
 def expect(found: object, promised: object, what: str) -> None:
-    """Raise `NotKept` unless both are equal."""
+    """Raise `NotKept` unless the two values are equal."""
     if found != promised:
         raise NotKept(f"{what}: found {_short(found)}, promised {_short(promised)}")
 

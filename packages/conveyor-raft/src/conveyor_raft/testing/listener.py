@@ -1,4 +1,4 @@
-"""A `Receiver` that remembers what its transport has brought: a node without a core, for tests."""
+"""A `Receiver` that records what its transport delivers, in place of a real node."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from conveyor_raft.transport.base import EntryTrace
 
 
 class Listener:
-    """One of the nodes of a test; all of one cluster unless told."""
+    """A fake node. All listeners belong to the same cluster by default."""
 
     def __init__(self, node_id: int, cluster: bytes = b"c" * 32) -> None:
         incarnation = Incarnation(bytes([node_id]) * 16)
@@ -42,7 +42,7 @@ class Listener:
         self.changed = asyncio.Event()
 
     def hello(self, asker: Member | None = None, *, joining: bool = False) -> Answer | None:
-        """Say who this node is, unless it is to be silent; note who wants to join."""
+        """Respond with this node's identity, unless `silent` is set, and record joiners."""
         if self.silent:
             return None
         if joining and asker is not None:
@@ -51,50 +51,50 @@ class Listener:
         return Answer(self.member(), b"boot", cluster, (self.member(),))
 
     def identity(self) -> Identity | None:
-        """Return who this node is."""
+        """Return the identity of this node."""
         return self.own
 
     def receive(self, messages: Sequence[Message], traces: Sequence[EntryTrace] = ()) -> None:
-        """Remember the messages."""
+        """Record the messages."""
         self.messages.extend(messages)
         self.traces.extend(traces)
         self.changed.set()
 
     def spool(self) -> MemoryPieces:
-        """Make room for a snapshot."""
+        """Return a buffer for an incoming snapshot."""
         return MemoryPieces()
 
     async def receive_snapshot(self, message: Message, pieces: Pieces) -> None:
-        """Remember the snapshot, or refuse it."""
+        """Record the snapshot, or reject it if `refuse_snapshots` is set."""
         if self.refuse_snapshots:
             raise Corrupt("no room for it")
         assert isinstance(pieces, MemoryPieces)
         self.snapshots.append((message, bytes(pieces.data)))
 
     def peer_changed(self, peer: NodeId, *, up: bool) -> None:
-        """Remember which connections are up, and how often one came up."""
+        """Record the state of a connection and count the connects."""
         self.peers[peer] = up
         self.ups += up
         self.changed.set()
 
     def transport_failed(self, error: BaseException) -> None:
-        """Remember what went wrong."""
+        """Record the error."""
         self.failures.append(error)
         self.changed.set()
 
     def member(self) -> Member:
-        """Return this node as the others know it; set `address` before."""
+        """Return this node as a member. Set `address` first."""
         return Member(self.node_id, self.address, "client", self.incarnation)
 
     def message(self, to: int, body: Body | None = None, term: int = 1) -> Message:
-        """Return a message to another node; a heartbeat if nothing else."""
+        """Return a message to another node, by default a heartbeat."""
         assert self.own is not None
         body = body or Heartbeat(1, LogIndex(term))
         meant = Incarnation(bytes([to]) * 16)
         return Message(*self.own, NodeId(to), Term(term), body, meant)
 
     async def until(self, condition: Callable[[], object], seconds: float = 10.0) -> None:
-        """Wait until what was heard makes the condition true."""
+        """Wait until the condition is true."""
         async with asyncio.timeout(seconds):
             while not condition():
                 self.changed.clear()

@@ -138,7 +138,7 @@ class Report:
             self.failures.append(result)
             print(f"\nseed {result.seed} after {result.events} events: {result.failure}")
             command = replay_command(result.seed, self._events_per_seed, self._workload)
-            print(f"  replay: {command}\n  make it smaller: the same with --shrink")
+            print(f"  replay: {command}\n  to minimize the run, add --shrink")
 
     def progress(self, total: int) -> None:
         """Overwrite one line on a terminal; elsewhere say it each minute."""

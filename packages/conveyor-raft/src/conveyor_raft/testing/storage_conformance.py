@@ -1,14 +1,18 @@
-"""What every `LogStorage` promises, as checks that anybody can run over a storage.
+"""Conformance checks for `LogStorage` implementations.
 
-    @pytest.mark.parametrize("check", STORAGE_CHECKS, ids=lambda check: check.__name__)
-    async def test_it_keeps_the_contract(check, tmp_path):
-        await check(lambda name: MyStorage(tmp_path / name))
+```python
+@pytest.mark.parametrize("check", STORAGE_CHECKS, ids=lambda check: check.__name__)
+async def test_conformance(check, tmp_path):
+    await check(lambda name: MyStorage(tmp_path / name))
+```
 
-A check opens places by name: the same name is the same place, as it is after a restart, another
-name is another place. A storage that is its own place (in memory) is given out again and again.
-Each check closes and opens again, as a restart would.
+Each check takes a function that returns the storage at a named location. The same name must give
+the same data, as after a restart, and different names must be independent. For an in-memory
+storage, return the same object for the same name. The checks close and reopen storages to simulate
+restarts.
 
-What no check can show: that a write is on the disk when it returns. See `storage.sqlite`.
+These checks cannot show that a write is durable when it returns. See `conveyor_raft.testing.crash`
+for that.
 """
 
 from __future__ import annotations
@@ -36,7 +40,7 @@ from conveyor_raft.storage.base import LogStorage, Stored
 from conveyor_raft.testing.expectations import expect, refusing
 
 Place = Callable[[str], LogStorage]
-"""Returns a storage at the place of this name."""
+"""Returns the storage at the named location."""
 StorageCheck = Callable[[Place], Awaitable[None]]
 
 _CLUSTER = ClusterId(b"c" * 32)
@@ -44,7 +48,7 @@ _MEMBERS = Membership((Member(NodeId(1), "n1:1", "c1:1"), Member(NodeId(2), "n2:
 
 
 async def a_new_storage_is_empty_and_draws_an_incarnation(place: Place) -> None:
-    """No cluster, no log, no vote; and the incarnation stays the same."""
+    """Check that a new storage is empty and has a unique, stable incarnation."""
     storage = place("new")
     stored = await storage.open(1)
     expect((stored.cluster_id, stored.loaded), (None, LoadedState()), "a new storage holds")
@@ -54,12 +58,12 @@ async def a_new_storage_is_empty_and_draws_an_incarnation(place: Place) -> None:
     await storage.close()
     other = place("another")
     drawn = (await other.open(1)).incarnation
-    expect(drawn == stored.incarnation, False, "two places have one incarnation")
+    expect(drawn == stored.incarnation, False, "whether two storages share an incarnation")
     await other.close()
 
 
 async def the_first_state_is_kept_with_the_cluster(place: Place) -> None:
-    """`form` is one step: cluster id, vote and first entry."""
+    """Check that `form` stores the cluster ID, the vote and the first entry."""
     storage = place("formed")
     await storage.open(1)
     first = LoadedState(HardState(Term(1), None), None, (_frame(1),))
@@ -70,7 +74,7 @@ async def the_first_state_is_kept_with_the_cluster(place: Place) -> None:
 
 
 async def frames_and_votes_are_read_back(place: Place) -> None:
-    """Everything a write holds is there after a restart, in order."""
+    """Check that written frames and votes survive a restart, in order."""
     storage = place("log")
     await storage.open(1)
     vote = HardState(Term(3), NodeId(2))
@@ -87,7 +91,7 @@ async def frames_and_votes_are_read_back(place: Place) -> None:
 
 
 async def a_vote_alone_is_kept(place: Place) -> None:
-    """A later one replaces it, and the log stays as it is."""
+    """Check that a later vote replaces an earlier one and leaves the log unchanged."""
     storage = place("vote")
     await storage.open(1)
     await storage.write(_append(_frame(1)))
@@ -101,7 +105,7 @@ async def a_vote_alone_is_kept(place: Place) -> None:
 
 
 async def a_cut_replaces_exactly_what_it_names(place: Place) -> None:
-    """Entries from the cut on go, those before stay, also inside a frame and inside a row."""
+    """Check that truncation is exact, even inside a frame or a row."""
     for cut in range(1, 9):
         name = f"cut-{cut}"
         storage = place(name)
@@ -114,7 +118,7 @@ async def a_cut_replaces_exactly_what_it_names(place: Place) -> None:
         await storage.write(_append(_frame(cut, 2, term=9, text="new"), cut=cut))
         storage, stored = await _reopened(storage, place, name)
         new = [(index, 9, f"new {index}".encode()) for index in (cut, cut + 1)]
-        expect(_entries(stored), before[: cut - 1] + new, f"the log cut at {cut}")
+        expect(_entries(stored), before[: cut - 1] + new, f"the log after truncation at {cut}")
         await storage.write(_append(_frame(cut + 2, term=9)))
         storage, stored = await _reopened(storage, place, name)
         expect(len(_entries(stored)), cut + 2, "entries after one more")
@@ -122,7 +126,7 @@ async def a_cut_replaces_exactly_what_it_names(place: Place) -> None:
 
 
 async def compaction_forgets_only_what_it_may(place: Place) -> None:
-    """What lies behind the index may go, nothing else may."""
+    """Check that compaction keeps every entry after the given index."""
     storage = place("compact")
     await storage.open(1)
     for index in range(1, 6):
@@ -134,7 +138,11 @@ async def compaction_forgets_only_what_it_may(place: Place) -> None:
     await storage.compact(LogIndex(3))
     storage, stored = await _reopened(storage, place, "compact")
     expect(stored.loaded.snapshot, meta, "the snapshot")
-    expect([entry[0] for entry in _entries(stored)][-2:], [4, 5], "what must stay of the log")
+    expect(
+        [entry[0] for entry in _entries(stored)][-2:],
+        [4, 5],
+        "the entries that compaction must keep",
+    )
     await storage.write(_append(_frame(6)))
     storage, stored = await _reopened(storage, place, "compact")
     expect([entry[0] for entry in _entries(stored)][-3:], [4, 5, 6], "the log and one more")
@@ -142,7 +150,7 @@ async def compaction_forgets_only_what_it_may(place: Place) -> None:
 
 
 async def a_snapshot_drops_a_log_that_ends_before_or_disagrees(place: Place) -> None:
-    """The log survives only if it contains the snapshot's last entry in the same term."""
+    """Check that the log survives a snapshot only if it contains its last entry."""
     for index, term, left in ((9, 2, 0), (2, 7, 0), (2, 1, 3), (5, 1, 3)):
         name = f"snapshot-{index}-{term}"
         storage = place(name)
@@ -162,7 +170,7 @@ async def a_snapshot_drops_a_log_that_ends_before_or_disagrees(place: Place) -> 
 
 
 async def an_older_snapshot_never_replaces_a_newer(place: Place) -> None:
-    """Two transfers may cross; the newest one counts."""
+    """Check that the newest snapshot wins, even if an older one is stored later."""
     storage = place("newest")
     await storage.open(1)
     new, old = _meta(9, 2), _meta(5, 1)
@@ -170,12 +178,12 @@ async def an_older_snapshot_never_replaces_a_newer(place: Place) -> None:
         await storage.snapshots.put(meta, b"state")
         await storage.write(_append(snapshot=meta))
     storage, stored = await _reopened(storage, place, "newest")
-    expect(stored.loaded.snapshot, new, "the snapshot that counts")
+    expect(stored.loaded.snapshot, new, "the current snapshot")
     await storage.close()
 
 
 async def a_snapshot_may_be_written_by_its_machine(place: Place) -> None:
-    """Piece by piece, and a machine that fails in the middle leaves nothing behind."""
+    """Check that a snapshot can be streamed and that a failed writer leaves nothing."""
     storage = place("written")
     await storage.open(1)
     meta = _meta(5, 1)
@@ -199,7 +207,7 @@ async def a_snapshot_may_be_written_by_its_machine(place: Place) -> None:
 
 
 async def a_snapshot_may_arrive_in_pieces(place: Place) -> None:
-    """What is adopted is a snapshot like any other; what is discarded is gone."""
+    """Check that adopting a spool creates a snapshot and that pruning removes it."""
     storage = place("pieces")
     await storage.open(1)
     meta = _meta(5, 1)
@@ -217,7 +225,7 @@ async def a_snapshot_may_arrive_in_pieces(place: Place) -> None:
 
 
 async def a_snapshot_that_is_there_stays(place: Place) -> None:
-    """The same entry again, from here or from a leader: equal states, so either is right."""
+    """Check that storing the same snapshot again is harmless."""
     storage = place("again")
     await storage.open(1)
     meta = _meta(5, 1)
@@ -231,7 +239,7 @@ async def a_snapshot_that_is_there_stays(place: Place) -> None:
 
 
 async def pruning_keeps_the_named_snapshot(place: Place) -> None:
-    """Older ones go, the named one and newer ones stay."""
+    """Check that pruning removes only the snapshots older than the given one."""
     storage = place("pruned")
     await storage.open(1)
     metas = [_meta(index, 1) for index in (3, 5, 7)]
@@ -246,7 +254,7 @@ async def pruning_keeps_the_named_snapshot(place: Place) -> None:
 
 
 async def trusting_what_was_never_suspect_changes_nothing(place: Place) -> None:
-    """Log and votes stay, and the next start finds nothing to suspect."""
+    """Check that `trust` on an intact storage changes nothing."""
     storage = place("trusted")
     await storage.open(1)
     vote = HardState(Term(3), NodeId(2))
@@ -254,13 +262,13 @@ async def trusting_what_was_never_suspect_changes_nothing(place: Place) -> None:
     storage, before = await _reopened(storage, place, "trusted")
     await storage.trust()
     storage, after = await _reopened(storage, place, "trusted")
-    expect(after.loaded, before.loaded, "what is remembered")
+    expect(after.loaded, before.loaded, "the stored state")
     expect(after.loaded.suspect, False, "whether it is suspect")
     await storage.close()
 
 
 async def a_second_opener_is_refused(place: Place) -> None:
-    """One node at a time; afterwards the next one."""
+    """Check that only one node can open a storage at a time."""
     storage = place("locked")
     await storage.open(1)
     with refusing(Locked, what="opening what is open"):
@@ -270,7 +278,7 @@ async def a_second_opener_is_refused(place: Place) -> None:
 
 
 async def another_nodes_storage_is_refused(place: Place) -> None:
-    """The place of node 1 is not for node 2; node 1 still gets it afterwards."""
+    """Check that only the node that created a storage can open it."""
     storage = place("mine")
     await storage.open(1)
     await storage.close()
@@ -282,7 +290,7 @@ async def another_nodes_storage_is_refused(place: Place) -> None:
 
 
 async def closing_twice_is_fine(place: Place) -> None:
-    """And closing what was never opened is."""
+    """Check that `close` is idempotent and works on an unopened storage."""
     await place("never").close()
     storage = place("closed")
     await storage.open(1)
@@ -340,5 +348,7 @@ async def _reopened(storage: LogStorage, place: Place, name: str) -> tuple[LogSt
 async def _content(storage: LogStorage, meta: SnapshotMeta) -> bytes:
     with await storage.snapshots.open(meta) as snapshot:
         data = snapshot.file.read()
-    expect((snapshot.size, snapshot.digest), (len(data), hashlib.sha256(data).digest()), "its name")
+    expect(
+        (snapshot.size, snapshot.digest), (len(data), hashlib.sha256(data).digest()), "size, hash"
+    )
     return data

@@ -1,12 +1,14 @@
-"""What every `RaftTransport` promises, as checks that anybody can run over a transport.
+"""Conformance checks for `RaftTransport` implementations.
 
-    @pytest.mark.parametrize("check", TRANSPORT_CHECKS, ids=lambda check: check.__name__)
-    async def test_it_keeps_the_contract(check):
-        await check(lambda address: MyTransport(address or "127.0.0.1:0"))
+```python
+@pytest.mark.parametrize("check", TRANSPORT_CHECKS, ids=lambda check: check.__name__)
+async def test_conformance(check):
+    await check(lambda address: MyTransport(address or "127.0.0.1:0"))
+```
 
-A check makes transports that can reach each other: at an address that is given, or at one of the
-transport's own choice. Messages may be lost; so what a check waits for is sent until it arrives,
-and what must not arrive is sent many times.
+Each check takes a factory for transports that can reach each other. The factory receives the
+address to listen on, or None to choose its own. Because a transport may lose messages, the checks
+resend an expected message until it arrives, and send a forbidden one many times.
 """
 
 from __future__ import annotations
@@ -28,14 +30,14 @@ from conveyor_raft.testing.listener import Listener
 from conveyor_raft.transport.base import EntryTrace, RaftTransport
 
 MakeTransport = Callable[[str | None], RaftTransport]
-"""Returns a new transport, to listen at this address if one is given."""
+"""Returns a new transport that listens on the address, if one is given."""
 TransportCheck = Callable[[MakeTransport], Awaitable[None]]
 
 _SECONDS = 20.0
 
 
 async def messages_arrive_in_order_with_their_traces(make: MakeTransport) -> None:
-    """Both ways; the envelope is the sender's."""
+    """Check that messages and traces arrive unchanged and in order, in both directions."""
     a, b = Listener(1), Listener(2)
     async with _connected(make, a, b) as (to_b, to_a):
         for term in range(1, 101):
@@ -51,43 +53,45 @@ async def messages_arrive_in_order_with_their_traces(make: MakeTransport) -> Non
     expect(terms, list(range(1, 101)), "the order of the messages")
     expect(b.messages[100], a.message(2, entries), "the message with entries")
     expect(b.traces, [trace], "the traces")
-    expect(a.messages, [b.message(1)], "the messages of the other way")
+    expect(a.messages, [b.message(1)], "the messages in the opposite direction")
 
 
 async def hello_says_who_is_there(make: MakeTransport) -> None:
-    """Before anything is connected; and nobody being there is an `OSError`."""
+    """Check that `hello` works before `connect`, and raises `OSError` without a peer."""
     a, b = Listener(1), Listener(2)
     async with _started(make, a, b) as (from_a, at_b):
         expect(await from_a.hello(b.address, a.member()), b.hello(), "the answer")
-        expect(b.joiners, [], "who wants to join without saying so")
+        expect(b.joiners, [], "the joiners after a hello without joining=True")
         await from_a.hello(b.address, a.member(), joining=True)
-        expect(b.joiners, [a.member()], "who wants to join")
+        expect(b.joiners, [a.member()], "the joiners")
         b.silent = True
         with refusing(OSError, what="hello to a node that has not started"):
             await from_a.hello(b.address, a.member())
         await at_b.close()
-        with refusing(OSError, what="hello to an address where nobody is"):
+        with refusing(OSError, what="hello to an address with no listener"):
             await from_a.hello(b.address, a.member())
 
 
 async def a_snapshot_arrives_whole_or_not_at_all(make: MakeTransport) -> None:
-    """Larger than any message; a receiver that refuses makes the sending fail."""
+    """Check that a large snapshot arrives whole and that a rejection fails the send."""
     a, b = Listener(1), Listener(2)
     data = bytes(range(256)) * 40_000
     async with _connected(make, a, b) as (to_b, _):
         meta = SnapshotMeta(LogIndex(9), Term(2), 5, Membership((a.member(), b.member())))
         message = a.message(2, InstallSnapshot(3, meta))
         await to_b.send_snapshot(message, _opened(data))
-        expect([one for one, _ in b.snapshots], [message], "what announces the snapshot")
+        expect(
+            [one for one, _ in b.snapshots], [message], "the message that announces the snapshot"
+        )
         expect(b.snapshots[0][1] == data, True, "its bytes are the same")
         b.refuse_snapshots = True
         with refusing(Exception, what="a snapshot that the receiver refuses"):
             await to_b.send_snapshot(message, _opened(data))
-        expect(len(b.snapshots), 1, "snapshots that were taken")
+        expect(len(b.snapshots), 1, "the number of accepted snapshots")
 
 
 async def messages_of_another_cluster_do_not_arrive(make: MakeTransport) -> None:
-    """They are refused and counted (`refused_foreign`), on whichever side notices."""
+    """Check that messages of another cluster are counted in `refused_foreign` and dropped."""
     a, b, stranger = Listener(1), Listener(2), Listener(3, b"s" * 32)
     async with _connected(make, a, b) as transports, _started(make, stranger) as (outside,):
         assert stranger.own is not None
@@ -103,11 +107,11 @@ async def messages_of_another_cluster_do_not_arrive(make: MakeTransport) -> None
                 await asyncio.sleep(0.01)
         transports[0].send(a.message(2, term=7))
         await b.until(lambda: b.messages, _SECONDS)
-    expect([message.sender for message in b.messages], [1], "whose messages have arrived")
+    expect([message.sender for message in b.messages], [1], "the senders of the received messages")
 
 
 async def another_node_at_the_address_gets_nothing(make: MakeTransport) -> None:
-    """The member list says node 2, node 3 answers there: no message is for it."""
+    """Check that a different node at a member's address receives no messages."""
     a, b = Listener(1), Listener(3)
     async with _started(make, a, b) as (from_a, _):
         assert a.own is not None
@@ -115,11 +119,11 @@ async def another_node_at_the_address_gets_nothing(make: MakeTransport) -> None:
         for _ in range(20):
             from_a.send(a.message(2))
             await asyncio.sleep(0.01)
-        expect(b.messages, [], "messages for somebody else")
+        expect(b.messages, [], "messages addressed to another node")
 
 
 async def an_unknown_addressee_loses_the_message(make: MakeTransport) -> None:
-    """Sending never raises, and counts what it drops (`messages_dropped`)."""
+    """Check that a message to an unknown node counts in `messages_dropped` without error."""
     a, b = Listener(1), Listener(2)
     async with _connected(make, a, b) as (to_b, _):
         to_b.send(a.message(9))
@@ -129,7 +133,7 @@ async def an_unknown_addressee_loses_the_message(make: MakeTransport) -> None:
 
 
 async def one_dead_peer_delays_no_other(make: MakeTransport) -> None:
-    """What is sent to it waits, or is dropped; the others hear everything."""
+    """Check that a dead peer does not delay the messages to other peers."""
     a, b, dead = Listener(1), Listener(2), Listener(3)
     async with _started(make, a, b, dead) as (from_a, at_b, at_dead):
         await at_dead.close()
@@ -145,7 +149,7 @@ async def one_dead_peer_delays_no_other(make: MakeTransport) -> None:
 
 
 async def a_peer_that_comes_back_is_reached_again(make: MakeTransport) -> None:
-    """At the same address, by itself; the receiver hears of both."""
+    """Check that the transport reconnects to a peer that restarts at the same address."""
     a, b = Listener(1), Listener(2)
     async with _connected(make, a, b) as (to_b, at_b):
         await at_b.close()
@@ -161,7 +165,7 @@ async def a_peer_that_comes_back_is_reached_again(make: MakeTransport) -> None:
 
 
 async def a_member_that_has_moved_is_reached_where_it_answers(make: MakeTransport) -> None:
-    """The member list has its old address, where nobody is; `hello` has found it at another."""
+    """Check that a member is reached at the new address that `hello` discovered."""
     a, b, gone = Listener(1), Listener(2), Listener(3)
     async with _started(make, a, b, gone) as (from_a, _, at_gone):
         await at_gone.close()
@@ -175,7 +179,7 @@ async def a_member_that_has_moved_is_reached_where_it_answers(make: MakeTranspor
 
 
 async def a_taken_address_is_refused(make: MakeTransport) -> None:
-    """Two nodes at one address would share each other's messages."""
+    """Check that listening on an address that is in use raises `ListenError`."""
     a, b = Listener(1), Listener(2)
     async with _started(make, a):
         second = make(a.address)
@@ -187,7 +191,7 @@ async def a_taken_address_is_refused(make: MakeTransport) -> None:
 
 
 async def closing_twice_is_fine(make: MakeTransport) -> None:
-    """And closing what never started is."""
+    """Check that `close` is idempotent and works on a transport that never started."""
     await make(None).close()
     transport = make(None)
     await transport.start(Listener(1))
@@ -227,7 +231,7 @@ async def _started(make: MakeTransport, *listeners: Listener) -> AsyncIterator[l
 async def _connected(
     make: MakeTransport, *listeners: Listener
 ) -> AsyncIterator[list[RaftTransport]]:
-    """Start a transport for each listener, and connect all of them to all."""
+    """Start a transport for each listener and connect them in a full mesh."""
     async with _started(make, *listeners) as transports:
         members = [one.member() for one in listeners]
         for transport, one in zip(transports, listeners, strict=True):

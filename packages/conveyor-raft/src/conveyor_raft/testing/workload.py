@@ -1,19 +1,22 @@
-"""What the clients of a simulation do, and what must be true of it: a user's part of the simulator.
+"""Workloads: the state machine, commands and invariants that a simulation tests.
 
-    class Transfers(Workload):
-        def machine(self) -> Accounts:
-            return Accounts()
+```python
+class Transfers(Workload):
+    def machine(self) -> Accounts:
+        return Accounts()
 
-        def command(self, rng: random.Random, number: int) -> tuple[str, int]:
-            return rng.choice(("ann", "bob")), rng.randint(-5, 5)
+    def command(self, rng: random.Random, number: int) -> tuple[str, int]:
+        return rng.choice(("ann", "bob")), rng.randint(-5, 5)
 
-        def check(self, state: dict[str, int]) -> None:
-            assert min(state.values(), default=0) >= 0
+    def check(self, state: dict[str, int]) -> None:
+        assert min(state.values(), default=0) >= 0
 
-    simulate(Transfers(), seeds=range(20))
 
-Rules kept: a workload has no state of its own and takes chance from `rng` alone, so a seed is a
-run. Results can be compared with `==`, because all nodes must give the same one.
+simulate(Transfers(), seeds=range(20))
+```
+
+A workload must be stateless and use only `rng` for randomness, so that a seed reproduces a run.
+Results must be comparable with `==`, because all nodes must return the same result.
 """
 
 from __future__ import annotations
@@ -36,24 +39,24 @@ class Workload(ABC):
 
     @abstractmethod
     def machine(self) -> StateMachine[Any, Any, Any]:
-        """Return a new state machine: one for each node and each of its lives."""
+        """Return a new state machine. Called at every start of every node."""
 
     @abstractmethod
     def command(self, rng: random.Random, number: int) -> Any:
-        """Draw a command; `number` is different for each call of a run."""
+        """Return a random command. `number` is unique within a run."""
 
     def question(self, rng: random.Random) -> Any:
-        """Draw a command that changes nothing, for linearizable reads; None: there are no reads."""
+        """Return a random read-only command, or None to skip linearizable reads."""
         return None
 
     def answer(self, state: Any, question: Any) -> Any:
-        """Return what the question would have as its result if it were applied to the state."""
-        raise NotImplementedError("a workload with questions answers them")
+        """Return the result that the read-only command `question` has in `state`."""
+        raise NotImplementedError("a workload that overrides question() must override answer()")
 
     def key(self, command: Any) -> Hashable:
-        """Return what part of the state the command is about; the parts are checked apart.
+        """Return the part of the state that a command uses. Parts are checked separately.
 
-        Only a command that neither sees nor changes another part may have a key of its own.
+        A command may have its own key only if it neither reads nor changes any other part.
         """
         return None
 
@@ -62,14 +65,14 @@ class Workload(ABC):
         return StateMachineModel(self.machine)
 
     def check(self, state: Any) -> None:  # noqa: B027 - nothing is wrong by default
-        """Raise `AssertionError` if a node's state is one that must never be."""
+        """Raise `AssertionError` if a node's state violates your invariants."""
 
 
 class KeyValueWorkload(Workload):
-    """Puts, deletes, compare-and-sets and reads of five keys: what the simulator runs by itself.
+    """The default workload: puts, deletes, compare-and-sets and reads on five keys.
 
-    A read is a compare-and-set of nothing to nothing, which tells what is there. Some go through
-    the log, the others are asked of a node that has confirmed what it must know.
+    A read is a compare-and-set from None to None, which returns the current value. Some reads go
+    through the log; the others are linearizable reads of a node's state.
     """
 
     def machine(self) -> StateMachine[Any, Any, Any]:
@@ -77,7 +80,7 @@ class KeyValueWorkload(Workload):
         return KeyValueStateMachine()
 
     def command(self, rng: random.Random, number: int) -> KeyValueCommand:
-        """Draw a command whose value nobody else writes."""
+        """Return a random command that writes a unique value."""
         luck = rng.random()
         key = _KEYS[int(luck * 1_000) % len(_KEYS)]
         if luck < 0.4:
@@ -91,11 +94,11 @@ class KeyValueWorkload(Workload):
         return KeyValueCommand.compare_and_set(key, expected, value)
 
     def question(self, rng: random.Random) -> KeyValueCommand:
-        """Draw a key to ask for."""
+        """Return a read of a random key."""
         return KeyValueCommand.compare_and_set(rng.choice(_KEYS), None, None)
 
     def answer(self, state: Mapping[str, bytes], question: KeyValueCommand) -> KeyValueResult:
-        """Return what is there."""
+        """Return the current value of the key."""
         return KeyValueResult(changed=False, previous=state.get(question.key))
 
     def key(self, command: KeyValueCommand) -> Hashable:
@@ -103,15 +106,15 @@ class KeyValueWorkload(Workload):
         return command.key
 
     def model(self) -> Model:
-        """Return a text of the same meaning that shares no line with the state machine."""
+        """Return a specification that shares no code with the state machine."""
         return KeyValueModel()
 
 
 def load_workload(name: str) -> Workload:
-    """Return a new workload of the class `module:Class`.
+    """Instantiate the workload class named `module:Class`.
 
     Raises:
-        ValueError: there is none of this name.
+        ValueError: The class cannot be loaded or is not a `Workload`.
     """
     module, _, path = name.partition(":")
     try:
