@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import grpc
@@ -151,6 +152,23 @@ def test_files_of_which_one_is_replaced_stay_unused(
     assert len(caplog.records) == 1
     assert "does not belong to the certificate" in caplog.text
     files.certificate.write_bytes(issued.certificate)
+    assert tls.identity().chain_pem == issued.certificate
+
+
+def test_files_are_reloaded_only_after_the_reload_interval(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = SimpleNamespace(monotonic=lambda: 100.0)
+    monkeypatch.setattr(tls_module, "time", clock)
+    files = AUTHORITY.write(tmp_path, 1)
+    tls = ClusterTls.from_files(files.certificate, files.key, files.ca, NAME, reload_seconds=60)
+    before = tls.identity()
+    issued = AUTHORITY.issue_node(1)
+    files.key.write_bytes(issued.key)
+    files.certificate.write_bytes(issued.certificate)
+    clock.monotonic = lambda: 159.0
+    assert tls.identity() is before
+    clock.monotonic = lambda: 160.0
     assert tls.identity().chain_pem == issued.certificate
 
 

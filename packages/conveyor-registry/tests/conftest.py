@@ -1,4 +1,4 @@
-"""A small world: sidecars with services, pipelines, and a planner that is asked until it rests."""
+"""A small test world of sidecars, services and pipelines, with a planner that runs until stable."""
 
 from __future__ import annotations
 
@@ -28,18 +28,17 @@ KINDS = {"source": "Source", "transform": "Transform", "sink": "Sink", "lookup":
 
 @dataclass
 class World:
-    """What happens in the tests, by short names. Services are given as ``kind:name``."""
+    """The cluster under test, with short helper methods. Services are given as `kind:name`."""
 
     raft: InProcessRaft = field(default_factory=InProcessRaft)
     drained: set[tuple[str, str]] = field(default_factory=set)
     busy: bool = False
-    """Whether owners of source partitions still have records of what they shall give back, and
-    sidecars that drain still work off what they have begun."""
+    """Whether revoked source partitions and draining sidecars still have records in flight."""
 
     remarks: dict[str, str] = field(default_factory=dict)
     redriven: frozenset[str] = frozenset()
     replanner: Replanner = field(default_factory=Replanner)
-    """Asked beside the whole plan each time: both must say the same."""
+    """The incremental planner, whose result must always equal the full plan."""
 
     @property
     def state(self) -> RouterState:
@@ -54,8 +53,10 @@ class World:
         hears_of_end: bool = False,
         **capabilities: Any,
     ) -> Outcome:
-        """Register a sidecar; capabilities are those of its sources and sinks. Its transforms may
-        want to hear of the end of input.
+        """Register a sidecar.
+
+        `capabilities` apply to its sources and sinks. `hears_of_end` subscribes its transforms to
+        the end of input.
         """
         offers = []
         for port, text in enumerate(services, start=50_051):
@@ -142,7 +143,7 @@ class World:
         return whole
 
     def settle(self) -> list[RouterCommand]:
-        """Apply plans until there is none; one round is enough but for what ends before it goes."""
+        """Apply plans until the plan is empty. Only draining needs more than one round."""
         done: list[RouterCommand] = []
         for _ in range(5):
             commands = self.plan()
@@ -158,12 +159,12 @@ class World:
         return record.phase, record.reason
 
     def owners(self, stage: str, pipeline_id: str = "default/p") -> dict[int, tuple[str, int]]:
-        """Index to (sidecar, term)."""
+        """Return the sidecar and term of each instance, by index."""
         rows = self.state.instances_of(pipeline_id, stage)
         return {row.index: (row.sidecar_id, row.term) for row in rows}
 
     def readers(self, stage: str = "src", pipeline_id: str = "default/p") -> dict[str, str]:
-        """Partition to sidecar; empty: nobody."""
+        """Return the sidecar of each partition, or an empty string if it is unassigned."""
         rows = self.state.partitions_of(pipeline_id, stage)
         return {row.partition: row.sidecar_id for row in rows}
 
@@ -189,7 +190,7 @@ class World:
         return table_for(self.state, sidecar_id)
 
     def commands(self, commands: Sequence[RouterCommand]) -> list[str]:
-        """The kinds of commands, batches opened."""
+        """Return the kinds of the commands, with batches flattened."""
         kinds: list[str] = []
         for command in commands:
             parts = command.commands if isinstance(command, C.Batch) else (command,)

@@ -1,4 +1,4 @@
-"""What a forecast says is what happens, and the state that it is made from stays as it is."""
+"""A forecast matches what then happens, and does not modify the state."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ STAGES = (
 
 
 def moves(one: PipelineForecast) -> bool:
-    """Whether a pipeline becomes otherwise than it is."""
+    """Return whether the forecast predicts any change to the pipeline."""
     changed = one.phase_before is not one.phase_after or bool(one.repeated)
     return changed or any(stage.instances or stage.partitions for stage in one.stages)
 
@@ -43,7 +43,7 @@ def put(world: Any, wanted: Pipeline) -> RouterCommand:
 
 
 def owners(state: RouterState) -> dict[object, object]:
-    """Who runs and reads what, and in which phases the pipelines are."""
+    """Return the owners of instances and partitions, and the phase of each pipeline."""
     runs = {key: (row.sidecar_id, row.service_id) for key, row in state.instances.items()}
     reads = {key: (row.index, row.sidecar_id) for key, row in state.partitions.items()}
     phases = {key: (row.phase, row.reason) for key, row in state.pipelines.items()}
@@ -51,14 +51,14 @@ def owners(state: RouterState) -> dict[object, object]:
 
 
 def forecast(world: Any, *commands: RouterCommand) -> dict[str, PipelineForecast]:
-    """Ask what the commands do, then do it: both must come to the same."""
+    """Forecast the commands, apply them, and check that the results agree."""
     before = world.state.to_bytes()
     copy = RouterState.of(world.state.records())
     found = Forecast(copy, world.raft.now_ms).after(commands)
     assert world.state.to_bytes() == before
     for command in commands:
         world.raft.apply(command)
-    world.busy = True  # first what leaves is told to, then it has ended
+    world.busy = True  # Departing instances are first told to drain, and then finish.
     world.settle()
     world.busy = False
     world.drained = {(one, sidecar) for one in world.state.pipelines for sidecar in "abcd"}
@@ -69,7 +69,7 @@ def forecast(world: Any, *commands: RouterCommand) -> dict[str, PipelineForecast
 
 @pytest.fixture
 def running(world: Any) -> Any:
-    """Pipeline `p` on the sidecars a, b and c."""
+    """Return a world with pipeline `p` on the sidecars a, b and c."""
     world.sidecar("a", "source:src", partitions=("0", "1"))
     world.sidecar("b", "transform:mid", "sink:out")
     world.sidecar("c", "transform:mid", "sink:out")
@@ -79,7 +79,7 @@ def running(world: Any) -> Any:
 
 
 def test_a_new_pipeline_starts(running: Any) -> None:
-    """Each stage with its instances, and the source from the beginning."""
+    """The forecast lists each stage's instances, and the source starts from the beginning."""
     (found,) = forecast(running, put(running, document(name="q"))).values()
     assert (found.phase_before, found.phase_after) == (None, PipelinePhase.RUNNING)
     source, mid, out = found.stages
@@ -92,7 +92,7 @@ def test_a_new_pipeline_starts(running: Any) -> None:
 
 
 def test_a_missing_service_is_waited_for(running: Any) -> None:
-    """The reason is the planner's, with the name that was meant."""
+    """The forecast gives the planner's reason, including the suggested name."""
     stages = (STAGES[0], {"id": "mid", "transform": "mdi"}, STAGES[2])
     (found,) = forecast(running, put(running, document(*stages, name="q"))).values()
     assert found.phase_after is PipelinePhase.PENDING
@@ -100,7 +100,7 @@ def test_a_missing_service_is_waited_for(running: Any) -> None:
 
 
 def test_fewer_instances_stop_in_order(running: Any) -> None:
-    """The one that has too many ends its work; no record comes again."""
+    """A surplus instance drains, so no record is redelivered."""
     stages = (STAGES[0], {**STAGES[1], "parallelism": 1}, STAGES[2])
     (found,) = forecast(running, put(running, document(*stages))).values()
     assert [(one.before, one.after) for one in found.stages] == [(1, 1), (2, 1), (1, 1)]
@@ -112,7 +112,7 @@ def test_fewer_instances_stop_in_order(running: Any) -> None:
 
 
 def test_what_makes_records_come_again(running: Any) -> None:
-    """Other stages do, and another service for one; another retry does not."""
+    """A new topology or service causes redelivery; a new retry policy does not."""
     retried = ({**STAGES[0]}, {**STAGES[1], "retry": {"attempts": 3}}, STAGES[2])
     (found,) = forecast(running, put(running, document(*retried))).values()
     assert not moves(found)
@@ -130,7 +130,7 @@ def test_what_makes_records_come_again(running: Any) -> None:
 
 
 def test_a_deleted_pipeline_ends_and_others_stay(running: Any) -> None:
-    """It drains first; its neighbour is not mentioned."""
+    """The forecast of a deletion mentions only the deleted pipeline."""
     running.raft.apply(put(running, document(name="q")))
     running.settle()
     found = forecast(running, C.DeletePipeline(pipeline_id="default/p"))
@@ -140,7 +140,7 @@ def test_a_deleted_pipeline_ends_and_others_stay(running: Any) -> None:
 
 
 def test_what_happens_anyway_is_not_told(running: Any) -> None:
-    """A sidecar drains: its work moves with or without the new document."""
+    """The forecast omits moves that a draining sidecar would cause anyway."""
     running.raft.apply(C.DrainSidecar(sidecar_id="b"))
     retried = (STAGES[0], {**STAGES[1], "retry": {"attempts": 3}}, STAGES[2])
     (found,) = forecast(running, put(running, document(*retried))).values()

@@ -1,4 +1,4 @@
-"""`GroupCoordinator` beyond its sample."""
+"""`GroupCoordinator` behaviour that the specification's sample does not cover."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ async def join(groups, member_id, **more):
 
 
 async def test_partitions_spread_evenly_and_move_little(groups):
-    """Each join takes from the fullest; a leave gives back to all."""
+    """A join takes partitions from the most loaded member; a leave redistributes them."""
     first = await join(groups, "a", partitions=6)
     assert first.assigned_partitions == [0, 1, 2, 3, 4, 5]
     second = await join(groups, "b")
@@ -52,7 +52,7 @@ async def test_joining_again_disturbs_nobody(groups, world):
 
 
 async def test_partitions_come_from_the_registered_services(groups, world):
-    """What Describe names of the topic; else one partition for each topic."""
+    """Partitions come from the source's description, or else there is one for each topic."""
     world.sidecar("pod", "source:src", partitions=("t/0", "t/1", "u/0"))
     assignment = await groups.join_group("g", "a", "src", ["t", "v"])
     assert len(assignment.assigned_partitions) == 3
@@ -66,7 +66,7 @@ async def test_partitions_come_from_the_registered_services(groups, world):
 
 
 async def test_commits_are_fenced_by_the_generation(groups):
-    """Who works under an old assignment cannot move the group's position."""
+    """A member with an old generation cannot move the group's offset."""
     await join(groups, "a", partitions=["x", "y"])
     await groups.commit_offset("g", "a", 1, 0, 41)
     await join(groups, "b")
@@ -76,7 +76,7 @@ async def test_commits_are_fenced_by_the_generation(groups):
 
 
 async def test_a_race_is_tried_again(world):
-    """Somebody joins between the reading and the proposal: the assignment is computed anew."""
+    """If another member joins between the read and the proposal, the join is retried."""
     await join(GroupCoordinator(world.raft), "a", partitions=4)
 
     class Raced:
@@ -109,7 +109,7 @@ def world_members(world):
 
 
 async def test_members_beat_and_are_known(world):
-    """A heartbeat tells the present assignment; a stranger is told to join."""
+    """A heartbeat returns the current assignment, and fails for an unknown member."""
     liveness = Liveness()
     liveness.begin(world.state, 0)
     groups = GroupCoordinator(world.raft, liveness=liveness, clock=lambda: 20_000)
@@ -123,7 +123,7 @@ async def test_members_beat_and_are_known(world):
 
 
 async def test_a_follower_refuses_joins(groups, world):
-    """Also those that would change nothing, because it may be behind."""
+    """A follower rejects even a join that changes nothing, because its state may be stale."""
     await join(groups, "a", partitions=2)
     world.raft.is_leader = False
     for call in (join(groups, "a"), join(groups, "b"), groups.leave_group("g", "x")):
@@ -132,6 +132,6 @@ async def test_a_follower_refuses_joins(groups, world):
 
 
 async def test_a_service_reports_its_own_mistakes(groups):
-    """What breaks a bound is refused before anything is proposed."""
+    """An invalid argument is rejected before anything is proposed."""
     with pytest.raises(InvalidRegistration, match="service_name"):
         await groups.join_group("g", "a", "no name", ["t"])

@@ -1,4 +1,4 @@
-"""The leader's memory: silence becomes few commands, each with its reason; virtual time."""
+"""Lease tracking on the leader, in virtual time: missed heartbeats become commands."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ C = RouterCommand
 
 
 class Leader:
-    """A liveness and its duty loop, with the clock in the test's hand."""
+    """A `Liveness` and its periodic check, with a clock that the test controls."""
 
     def __init__(self, world, **options):
         self.world, self.now = world, 0
@@ -19,7 +19,7 @@ class Leader:
         self.liveness.begin(world.state, 0)
 
     def at(self, now, *, beat=(), confirm=True):
-        """Go to a time, hear from sidecars, do the duty; the kinds of what was recorded."""
+        """Advance the clock, deliver heartbeats, run the check and return the command kinds."""
         self.now = now
         for sidecar_id in beat:
             self.liveness.beat_sidecar(sidecar_id, now)
@@ -41,7 +41,7 @@ def register(world, service_id="s", **more):
 
 
 def test_a_silent_service_is_unhealthy_then_removed(world):
-    """One lease, and two more; each recorded once, with its reason."""
+    """A silent service is unhealthy after one lease and removed after three, once each."""
     register(world)
     leader = Leader(world)
     assert leader.at(29_999) == []
@@ -49,7 +49,7 @@ def test_a_silent_service_is_unhealthy_then_removed(world):
     record = world.state.services["s"]
     assert (record.health, record.health_reason) == (
         ServiceHealth.UNHEALTHY,
-        "not heard of for 30.0 s, its lease is 30.0 s",
+        "not heard of for 30.0 s, so its lease of 30.0 s has expired",
     )
     assert leader.at(89_999) == []
     assert leader.at(90_000) == ["expire_services"]
@@ -58,7 +58,7 @@ def test_a_silent_service_is_unhealthy_then_removed(world):
 
 
 def test_who_is_heard_of_again_recovers(world):
-    """A beat within the lease keeps it healthy; one after it makes it healthy again."""
+    """A heartbeat within the lease keeps a service healthy, and a later one restores it."""
     register(world, lease_ms=1_000)
     leader = Leader(world)
     leader.liveness.beat_service("s", 900)
@@ -71,7 +71,7 @@ def test_who_is_heard_of_again_recovers(world):
 
 
 def test_a_sidecars_services_share_its_fate(world):
-    """One command for the sidecar; its services need none of their own."""
+    """One command changes the health of a sidecar and all its services."""
     world.sidecar("a", "source:src", "sink:out")
     leader = Leader(world)
     assert leader.at(15_000) == ["update_sidecar_health"]
@@ -83,7 +83,7 @@ def test_a_sidecars_services_share_its_fate(world):
 
 
 def test_registering_is_a_sign_of_life(world):
-    """Also when it comes between two duties."""
+    """A registration between two checks counts as a heartbeat."""
     world.sidecar("a")
     leader = Leader(world)
     assert leader.at(14_000) == []
@@ -94,7 +94,7 @@ def test_registering_is_a_sign_of_life(world):
 
 
 def test_a_new_leader_grants_a_full_lease(world):
-    """Whoever was silent under the old leader is not expired by the new one at once."""
+    """Silence under the old leader does not count against a lease under the new one."""
     world.sidecar("a")
     register(world)
     old = Leader(world)
@@ -107,7 +107,7 @@ def test_a_new_leader_grants_a_full_lease(world):
 
 
 def test_the_unhealthy_keep_two_leases_under_a_new_leader(world):
-    """They have used their first; only a sign of life makes them healthy."""
+    """Under a new leader, an unhealthy sidecar stays unhealthy and has two leases left."""
     world.sidecar("a")
     Leader(world).at(15_000)
     new = Leader(world)
@@ -124,7 +124,7 @@ def crowd(world, count):
 
 
 def test_a_mass_expiry_is_held_back_and_reported(world):
-    """Six of ten at once: more likely the routers cannot hear. Nothing is recorded."""
+    """If six of ten leases expire at once, the leader suspects itself and records nothing."""
     names = crowd(world, 10)
     leader = Leader(world)
     leader.at(10_000, beat=names)
@@ -133,13 +133,13 @@ def test_a_mass_expiry_is_held_back_and_reported(world):
     assert [one.sidecar_id for one in held] == names[:6]
     assert "6 of 10 sidecars stopped sending heartbeats within one lease" in held[0].reason
     assert held[0].silent_ms == 15_000
-    # Without a quorum it is held for ever.
+    # Without a confirmed quorum, the expiry is held indefinitely.
     for now in range(30_000, 120_000, 5_000):
         assert leader.at(now, beat=names[6:], confirm=False) == []
 
 
 def test_those_who_are_overdue_count_before_their_leases_end(world):
-    """Six of seven stop in one moment; their last heartbeats were spread over an interval."""
+    """A mass expiry is detected even if the last heartbeats were spread over an interval."""
     names = crowd(world, 7)
     leader = Leader(world)
     for step, name in enumerate(names):
@@ -157,7 +157,7 @@ def test_those_who_are_overdue_count_before_their_leases_end(world):
 
 
 def test_late_heartbeats_alone_hold_nothing_back(world):
-    """Somebody's lease has to end before there is anything to doubt."""
+    """A mass expiry is considered only after at least one lease has expired."""
     names = crowd(world, 10)
     leader = Leader(world)
     assert leader.at(14_000) == []
@@ -166,7 +166,7 @@ def test_late_heartbeats_alone_hold_nothing_back(world):
 
 
 def test_time_in_which_the_leader_could_not_listen_is_nobodys_silence(world):
-    """A leader that stood still for ten seconds has missed what was said in them."""
+    """Time in which the leader was frozen does not count against any lease."""
     crowd(world, 2)
     leader = Leader(world)
     leader.at(5_000, beat=["s00"])
@@ -177,7 +177,7 @@ def test_time_in_which_the_leader_could_not_listen_is_nobodys_silence(world):
 
 
 def test_a_confirmed_mass_expiry_is_released_one_lease_later(world):
-    """A quorum still follows, and a lease has passed: then it is believed."""
+    """A mass expiry is recorded after another lease if the leader still has a quorum."""
     names = crowd(world, 10)
     leader = Leader(world)
     leader.at(10_000, beat=names)
@@ -190,7 +190,7 @@ def test_a_confirmed_mass_expiry_is_released_one_lease_later(world):
 
 
 def test_a_mass_expiry_dissolves_when_they_are_heard_of(world):
-    """A network that comes back has cost nothing."""
+    """A held expiry is cancelled without effect when the heartbeats resume."""
     names = crowd(world, 10)
     leader = Leader(world)
     leader.at(15_000)
@@ -201,7 +201,7 @@ def test_a_mass_expiry_dissolves_when_they_are_heard_of(world):
 
 
 def test_an_operator_lets_go(world):
-    """Who knows that the machines are gone need not wait."""
+    """An operator can release a held expiry immediately."""
     crowd(world, 10)
     leader = Leader(world)
     leader.at(15_000, confirm=False)
@@ -211,14 +211,14 @@ def test_an_operator_lets_go(world):
 
 @pytest.mark.parametrize(("silent", "total"), [(4, 4), (6, 20)])
 def test_few_at_once_are_believed(world, silent, total):
-    """Below five, or at most thirty per cent, silence is just silence."""
+    """Fewer than five expiries, or at most 30% of the leases, are recorded immediately."""
     names = crowd(world, total)
     leader = Leader(world)
     assert leader.at(15_000, beat=names[silent:]) == ["update_sidecar_health"] * silent
 
 
 def test_last_heard_times_are_recorded_in_bounded_batches(world):
-    """Once per interval, for those who spoke; no revision moves."""
+    """Heartbeat times are recorded once per interval, and do not change the revision."""
     for number in range(1_002):
         register(world, f"s{number}")
     leader = Leader(world, renewal_interval_ms=10_000)
@@ -234,7 +234,7 @@ def test_last_heard_times_are_recorded_in_bounded_batches(world):
 
 
 def test_silent_members_leave_their_group(world):
-    """Their partitions go to the others in the same entry."""
+    """An expired member's partitions are reassigned in the same log entry."""
     for member_id in ("a", "b"):
         world.raft.apply(
             C.JoinGroup(
@@ -253,7 +253,7 @@ def test_silent_members_leave_their_group(world):
 
 
 def test_heartbeats_of_thousands_cost_no_entry(world):
-    """1,000 sidecars and 2,000 services beat for a minute: the log does not grow."""
+    """A minute of heartbeats from 1,000 sidecars and 2,000 services adds no log entry."""
     names = crowd(world, 1_000)
     for number in range(2_000):
         register(world, f"s{number}")

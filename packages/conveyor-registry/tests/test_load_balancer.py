@@ -1,4 +1,4 @@
-"""`LoadBalancer`: turns, weights, health."""
+"""Round robin, weights and health in `LoadBalancer`."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def service(service_id, health=ServiceHealth.HEALTHY, name="svc", **labels):
 
 
 def test_everybody_has_a_turn_also_when_the_list_changes():
-    """Round robin over ids, not over places in a list."""
+    """Round robin follows service IDs, not list positions."""
     balancer = LoadBalancer.new()
     three = [service("c"), service("a"), service("b")]
     assert [balancer.select(three) for _ in range(4)] == ["a:1", "b:1", "c:1", "a:1"]
@@ -38,7 +38,7 @@ def test_everybody_has_a_turn_also_when_the_list_changes():
 
 
 def test_health_decides_and_panic_does_not():
-    """Healthy ones first, then those that may work, then anybody."""
+    """Healthy services are preferred, then degraded ones, then unhealthy ones."""
     balancer = LoadBalancer()
     ill, slow, well = (
         service("ill", ServiceHealth.UNHEALTHY),
@@ -51,7 +51,7 @@ def test_health_decides_and_panic_does_not():
 
 
 def test_weights_come_from_a_label():
-    """Three to one; zero takes no calls; what is no number counts as one."""
+    """Calls follow the `weight` label; the default is 1, and weight 0 gets no calls."""
     balancer = LoadBalancer()
     both = [service("a", weight="3"), service("b")]
     assert Counter(balancer.select_weighted(both) for _ in range(8)) == {"a:1": 6, "b:1": 2}
@@ -61,7 +61,7 @@ def test_weights_come_from_a_label():
 
 
 def test_a_weightless_healthy_one_does_not_hide_a_working_one():
-    """Weight 0 means drained: the degraded one is asked instead."""
+    """A degraded service is preferred to a healthy one with weight 0."""
     drained = service("a", weight="0")
     slow = service("b", ServiceHealth.DEGRADED)
     assert LoadBalancer().select_weighted([drained, slow]) == "b:1"
@@ -71,12 +71,12 @@ def test_a_weightless_healthy_one_does_not_hide_a_working_one():
     ("text", "weight"), [("5", 5), ("-1", 1), ("many", 1), ("1000001", 1), ("0", 0)]
 )
 def test_weights_are_bounded(text, weight):
-    """A label is a user's text."""
+    """An invalid or out-of-range weight counts as 1."""
     assert weight_of(service("a", weight=text)) == weight
 
 
 def test_memory_is_bounded():
-    """The names used last are remembered."""
+    """The balancer keeps state for a bounded number of service names."""
     balancer = LoadBalancer()
     for number in range(NAMES_MAX + 10):
         balancer.select([service("a", name=f"n{number}")])

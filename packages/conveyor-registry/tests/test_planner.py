@@ -1,4 +1,4 @@
-"""What the planner decides, told through what is recorded afterwards."""
+"""The planner's decisions, checked through the state that they produce."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def trio(world, **capabilities):
 
 
 def test_a_pipeline_runs_when_all_its_services_are_there(world):
-    """Stages and partitions are given in one atomic step, and planning again gives nothing."""
+    """Stages and partitions are assigned atomically, and a second plan is empty."""
     world.pipeline()
     trio(world, partitions=("1", "2"))
     assert world.commands(world.settle()) == [
@@ -37,7 +37,7 @@ def test_a_pipeline_runs_when_all_its_services_are_there(world):
 
 
 def test_a_missing_service_is_named_with_the_nearest_one(world):
-    """What waits says for what; what is there is prepared, but nothing is read."""
+    """The reason names the missing service; other stages are assigned, but nothing is read."""
     world.pipeline()
     world.sidecar("a", "source:src")
     world.sidecar("b", "transform:midd", "sink:out")
@@ -56,7 +56,7 @@ def test_a_missing_service_is_named_with_the_nearest_one(world):
 
 
 def test_a_service_of_another_namespace_is_pointed_out(world):
-    """A sidecar's NAMESPACE is easily another one than the pipeline's."""
+    """The reason mentions a service that is registered in another namespace."""
     world.pipeline()
     world.sidecar("a", "source:src")
     world.sidecar("b", "sink:out")
@@ -70,7 +70,7 @@ def test_a_service_of_another_namespace_is_pointed_out(world):
 
 
 def test_a_document_without_a_match_says_so(world):
-    """An applied document is no service."""
+    """A document alone does not satisfy a stage, and the reason says so."""
     world.pipeline()
     trio(world)
     world.sidecar("b")
@@ -80,7 +80,7 @@ def test_a_document_without_a_match_says_so(world):
 
 
 def test_all_registered_instances_run_by_default(world):
-    """A service that comes joins, one that goes leaves; the others stay as they are."""
+    """Instances are added and removed with their services, without disturbing the others."""
     world.pipeline()
     trio(world)
     world.sidecar("d", "transform:mid")
@@ -96,7 +96,7 @@ def test_all_registered_instances_run_by_default(world):
 
 
 def test_parallelism_is_honoured_and_a_shortage_is_told(world):
-    """Two are wanted: one runs and says so, three are registered and two run."""
+    """With parallelism 2, one service causes a shortage reason, and of three only two run."""
     world.pipeline(
         stages=[
             {"id": "src", "source": "src"},
@@ -118,7 +118,7 @@ def test_parallelism_is_honoured_and_a_shortage_is_told(world):
 
 
 def test_a_lost_instance_is_replaced_under_its_index(world):
-    """The next term, another sidecar, the same place."""
+    """A lost instance moves to another sidecar with the same index and the next term."""
     test_parallelism_is_honoured_and_a_shortage_is_told(world)
     world.raft.apply(C.UpdateSidecarHealth(sidecar_id="b", health="Unhealthy", reason="silent"))
     world.settle()
@@ -126,7 +126,7 @@ def test_a_lost_instance_is_replaced_under_its_index(world):
 
 
 def test_instances_spread_over_sidecars(world):
-    """Two services beside one sidecar come after one beside another."""
+    """A service on another sidecar is preferred to a second one on the same sidecar."""
     world.pipeline(
         stages=[
             {"id": "src", "source": "src"},
@@ -141,7 +141,7 @@ def test_instances_spread_over_sidecars(world):
 
 
 def test_partitions_are_even_and_move_as_little_as_possible(world):
-    """Twelve months over one, two and three instances; each step moves only what it must."""
+    """Twelve partitions stay balanced with minimal movement as instances are added."""
     world.pipeline()
     months = tuple(str(month) for month in range(1, 13))
     trio(world, partitions=months)
@@ -164,7 +164,7 @@ def test_partitions_are_even_and_move_as_little_as_possible(world):
 
 
 def test_a_restart_within_the_lease_moves_nothing(world):
-    """The same sidecar id is the same owner under the next term."""
+    """A restarted sidecar keeps its partitions under the next term."""
     world.pipeline()
     trio(world, partitions=("1", "2"))
     world.sidecar("d", "source:src", partitions=("1", "2"))
@@ -178,7 +178,7 @@ def test_a_restart_within_the_lease_moves_nothing(world):
 
 
 def test_a_source_reads_only_the_partitions_that_it_offers(world):
-    """Files on two machines: each is read where it is."""
+    """A partition is assigned only to an instance that offers it."""
     world.pipeline()
     trio(world, partitions=("x", "y", "z"))
     world.sidecar("d", "source:src", partitions=("z", "w"))
@@ -192,7 +192,7 @@ def test_a_source_reads_only_the_partitions_that_it_offers(world):
 
 
 def test_a_silent_only_owner_keeps_its_stage(world):
-    """Nobody else could do it, and it may still be at work; the reason is told."""
+    """An unhealthy instance without a replacement keeps its stage, and the reason says so."""
     world.pipeline()
     trio(world)
     world.settle()
@@ -216,7 +216,7 @@ def test_a_silent_only_owner_keeps_its_stage(world):
 
 
 def test_a_running_pipeline_goes_on_without_a_stage(world):
-    """Its other branches need not stop, not even for a source that is restarted meanwhile."""
+    """A running pipeline stays running without one stage, even if its source restarts."""
     world.pipeline()
     trio(world)
     world.settle()
@@ -235,7 +235,7 @@ def test_a_running_pipeline_goes_on_without_a_stage(world):
 
 
 def test_a_source_that_was_read_may_go_before_the_others(world):
-    """Its process is not waited for: it has nothing left to give."""
+    """The pipeline does not wait for the process of a finished source."""
     world.pipeline(
         stages=[
             {"id": "old", "source": "old"},
@@ -255,7 +255,7 @@ def test_a_source_that_was_read_may_go_before_the_others(world):
 
 
 def test_a_draining_sidecar_gives_what_others_can_take(world):
-    """A drain moves stages to others, and leaves what only it can do until it is gone."""
+    """A draining sidecar keeps only the stages that no other sidecar can run."""
     world.pipeline()
     trio(world)
     world.sidecar("d", "transform:mid")
@@ -269,7 +269,7 @@ def test_a_draining_sidecar_gives_what_others_can_take(world):
 
 
 def test_a_stage_goes_on_elsewhere_while_its_old_instance_ends_what_it_has_begun(world):
-    """What takes its place begins at once; the old one is told to leave, and then goes."""
+    """The replacement starts immediately, while the old instance drains and is then removed."""
     out = {"id": "out", "sink": "out", "parallelism": 1}
     world.pipeline(stages=[{"id": "src", "source": "src"}, {"id": "mid", "transform": "mid"}, out])
     trio(world)
@@ -283,14 +283,14 @@ def test_a_stage_goes_on_elsewhere_while_its_old_instance_ends_what_it_has_begun
     assert {index: one for index, (one, _) in world.owners("out").items()} == {0: "c", 1: "d"}
     leaving = {one.sidecar_id for one in world.table("a").pipelines[0].instances if one.leaving}
     assert leaving == {"c"}
-    assert world.phase()[1] == "stage 'out' moves when it has ended: sidecar c is draining"
+    assert world.phase()[1] == "stage 'out' moves after draining: sidecar c is draining"
     world.busy = False
     world.settle()
     assert {index: one for index, (one, _) in world.owners("out").items()} == {1: "d"}
 
 
 def test_an_instance_that_a_document_no_longer_wants_ends_what_it_has_begun(world):
-    """It is told to leave and then goes; wanted again meanwhile, it stays as it was."""
+    """A surplus instance drains before removal, and stays if it is wanted again meanwhile."""
     stages = [{"id": "src", "source": "src"}, {"id": "mid", "transform": "mid"}]
     out = {"id": "out", "sink": "out"}
     world.pipeline(stages=[*stages, out])
@@ -314,7 +314,7 @@ def test_an_instance_that_a_document_no_longer_wants_ends_what_it_has_begun(worl
 
 
 def test_a_draining_sidecar_without_its_service_is_not_waited_for(world):
-    """What it had begun is over, whatever came of it."""
+    """An instance whose service is gone has nothing to drain, so it is removed immediately."""
     world.pipeline()
     trio(world)
     world.sidecar("d", "sink:out")
@@ -327,7 +327,7 @@ def test_a_draining_sidecar_without_its_service_is_not_waited_for(world):
 
 
 def test_a_draining_reader_ends_what_it_has_read_before_others_go_on(world):
-    """Its partitions are told to drain and stay; when nothing of them is open they move."""
+    """A draining source keeps its partitions until their records are acknowledged."""
     world.pipeline()
     trio(world, partitions=("1", "2"))
     world.sidecar("d", "source:src", partitions=("1", "2"))
@@ -338,7 +338,7 @@ def test_a_draining_reader_ends_what_it_has_read_before_others_go_on(world):
     world.raft.apply(C.DrainSidecar(sidecar_id="a"))
     world.settle()
     assert world.readers() == before
-    assert world.phase()[1] == "stage 'src' moves when it has ended: sidecar a is draining"
+    assert world.phase()[1] == "stage 'src' moves after draining: sidecar a is draining"
     for sidecar_id, draining in (("a", True), ("d", False)):
         (pipeline,) = world.table(sidecar_id).pipelines
         assert [one.draining for one in pipeline.partitions] == [draining]
@@ -350,7 +350,7 @@ def test_a_draining_reader_ends_what_it_has_read_before_others_go_on(world):
 
 
 def test_a_second_reader_gets_what_the_first_has_given_back(world):
-    """Only what moves stops; the rest is read on, and nothing moves before it was released."""
+    """Only the partitions that move are drained, and each moves after it is released."""
     world.pipeline()
     trio(world, partitions=("1", "2", "3", "4"))
     world.settle()
@@ -374,7 +374,7 @@ def test_a_second_reader_gets_what_the_first_has_given_back(world):
 
 
 def test_a_partition_that_is_not_given_back_in_time_moves_all_the_same(world):
-    """The next term refuses what its last owner still commits."""
+    """After the drain timeout a partition moves, and the new term fences the old owner."""
     world.pipeline()
     trio(world, partitions=("1", "2"))
     world.settle()
@@ -392,7 +392,7 @@ def test_a_partition_that_is_not_given_back_in_time_moves_all_the_same(world):
 
 
 def test_an_owner_keeps_what_nobody_else_can_take_any_more(world):
-    """Who should have had it is gone: it is read on, under the same term."""
+    """If the intended new owner leaves, the old owner resumes reading under the same term."""
     world.pipeline()
     trio(world, partitions=("1", "2"))
     world.settle()
@@ -407,7 +407,7 @@ def test_an_owner_keeps_what_nobody_else_can_take_any_more(world):
 
 
 def test_what_has_no_reader_or_no_end_is_not_waited_for(world):
-    """Finished partitions, and those of a silent sidecar, leave at once."""
+    """Finished partitions and those of an unhealthy sidecar are revoked without draining."""
     world.pipeline()
     trio(world, partitions=("1", "2"), bounded=True)
     world.settle()
@@ -423,7 +423,7 @@ def test_what_has_no_reader_or_no_end_is_not_waited_for(world):
 
 
 def test_an_instance_too_many_ends_what_it_has_read(world):
-    """Fewer instances are wanted, or another service: the old ones live until then."""
+    """A source instance drains before it is scaled away or replaced by another service."""
     spec = [{"id": "src", "source": "src"}, {"id": "out", "sink": "out"}]
     world.pipeline(stages=spec)
     trio(world, partitions=("1", "2"))
@@ -450,7 +450,9 @@ def test_an_instance_too_many_ends_what_it_has_read(world):
 
 
 def test_the_only_reader_reads_on_while_its_sidecar_drains(world):
-    """Nobody could go on; a silent one is not waited for."""
+    """A draining source keeps reading until it has a replacement; an unhealthy one moves at
+    once.
+    """
     world.pipeline()
     trio(world)
     world.settle()
@@ -469,7 +471,7 @@ def test_the_only_reader_reads_on_while_its_sidecar_drains(world):
 
 
 def test_a_draining_reader_without_its_service_is_not_waited_for(world):
-    """A pod whose containers stop together: nobody will end anything there."""
+    """A source that stopped during the drain, as in a terminating pod, is replaced at once."""
     world.pipeline()
     trio(world)
     world.settle()
@@ -486,7 +488,7 @@ def test_a_draining_reader_without_its_service_is_not_waited_for(world):
 
 
 def test_a_bounded_pipeline_completes(world):
-    """When every partition of every source is recorded as finished, and not before."""
+    """A pipeline completes only when every partition of every source is finished."""
     world.pipeline()
     trio(world, partitions=("1", "2"), bounded=True)
     world.settle()
@@ -508,7 +510,7 @@ def test_a_bounded_pipeline_completes(world):
 
 
 def test_a_redrive_brings_a_completed_pipeline_back(world):
-    """Its sources may have gone, what comes after them may not; afterwards all is as it was."""
+    """A redrive runs a completed pipeline without its sources, and it then completes again."""
     world.pipeline()
     trio(world, bounded=True)
     world.settle()
@@ -527,7 +529,7 @@ def test_a_redrive_brings_a_completed_pipeline_back(world):
 
 
 def test_completion_needs_no_process_any_more(world):
-    """A source that exits after its end has still finished."""
+    """A pipeline completes even if its source exits right after finishing."""
     world.pipeline()
     trio(world, bounded=True)
     world.settle()
@@ -538,7 +540,7 @@ def test_completion_needs_no_process_any_more(world):
 
 
 def test_an_unbounded_source_never_completes(world):
-    """Its partitions may say finished; there may be more tomorrow."""
+    """An unbounded source may add partitions, so finished ones do not complete the pipeline."""
     world.pipeline()
     trio(world)
     world.settle()
@@ -548,7 +550,7 @@ def test_an_unbounded_source_never_completes(world):
 
 
 def test_disabling_drains_then_stops(world):
-    """The owners keep their partitions while they end what was read; then all is taken."""
+    """A disabled pipeline keeps its assignments until it has drained."""
     world.pipeline()
     trio(world)
     world.settle()
@@ -567,7 +569,7 @@ def test_disabling_drains_then_stops(world):
 
 
 def test_draining_is_bounded_in_time(world):
-    """A sink that hangs does not keep a pipeline for ever; what was open is read again later."""
+    """A hanging sink delays the stop only until the drain timeout."""
     world.pipeline()
     trio(world)
     world.settle()
@@ -584,7 +586,7 @@ def test_draining_is_bounded_in_time(world):
 
 
 def test_a_short_pause_ends_by_itself(world):
-    """Whoever asked for it may have died. Each time it is asked for anew, it lasts that long."""
+    """A timed pause expires in case its requester died, and each renewal restarts the timer."""
     world.pipeline()
     trio(world)
     world.settle()
@@ -609,7 +611,7 @@ def test_a_short_pause_ends_by_itself(world):
 
 
 def test_a_pushed_source_runs_beside_every_application_and_has_no_partitions(world):
-    """Each sidecar that is handed records has an instance; nothing of it is recorded as read."""
+    """A push source has an instance on every sidecar that offers it, and no partitions."""
     world.pipeline()
     world.sidecar("b", "transform:mid", "sink:out")
     world.sidecar("a", "source:src", push=True)
@@ -622,7 +624,7 @@ def test_a_pushed_source_runs_beside_every_application_and_has_no_partitions(wor
 
 
 def test_a_pipeline_of_pushed_records_drains_too(world):
-    """What applications have handed over ends before the stages go."""
+    """Pushed records are drained before the stages are revoked."""
     world.pipeline()
     world.sidecar("a", "source:src", push=True)
     world.sidecar("b", "transform:mid", "sink:out")
@@ -636,7 +638,7 @@ def test_a_pipeline_of_pushed_records_drains_too(world):
 
 
 def test_enabling_in_the_middle_of_a_drain_reads_on(world):
-    """What was read before is still under way: another term would read it again."""
+    """Enabling during a drain keeps the term, so records in flight are not read again."""
     world.pipeline()
     trio(world)
     world.settle()
@@ -651,7 +653,7 @@ def test_enabling_in_the_middle_of_a_drain_reads_on(world):
 
 
 def test_a_deleted_pipeline_leaves_nothing(world):
-    """It drains, stops and is purged; made anew, it begins anew, above all old terms."""
+    """A deleted pipeline drains and is purged; a new one starts from scratch with higher terms."""
     world.pipeline()
     trio(world)
     world.settle()
@@ -671,7 +673,7 @@ def test_a_deleted_pipeline_leaves_nothing(world):
 
 
 def test_a_pipeline_that_never_ran_goes_at_once(world):
-    """Nothing is to be drained."""
+    """A pipeline that never ran stops without draining."""
     world.pipeline()
     world.settle()
     world.raft.apply(C.DisablePipeline(pipeline_id=P))
@@ -683,7 +685,7 @@ def test_a_pipeline_that_never_ran_goes_at_once(world):
 
 
 def test_a_new_version_moves_only_what_it_names(world):
-    """A stage that goes is taken, one that comes is given, the rest keeps its terms."""
+    """An update revokes removed stages and assigns new ones; the others keep their terms."""
     world.pipeline()
     trio(world)
     world.sidecar("d", "transform:more")
@@ -697,7 +699,7 @@ def test_a_new_version_moves_only_what_it_names(world):
 
 
 def test_a_promise_that_is_broken_stops_the_beginning(world):
-    """Effectively-once waits, with the reason, while a sink does not make its promise."""
+    """An effectively-once pipeline stays pending, with a reason, until its sink is idempotent."""
     spec = {
         "delivery": "effectively-once",
         "stages": [{"id": "src", "source": "src"}, {"id": "out", "sink": "out"}],
@@ -716,7 +718,7 @@ def test_a_promise_that_is_broken_stops_the_beginning(world):
 
 
 def test_a_remark_of_the_leader_becomes_the_reason_of_a_running_pipeline(world):
-    """It is recorded once, for every watcher to hear, and goes when it is no longer made."""
+    """The leader's remark is recorded once as the reason, and cleared when it is withdrawn."""
     world.pipeline()
     trio(world)
     world.settle()
@@ -730,7 +732,7 @@ def test_a_remark_of_the_leader_becomes_the_reason_of_a_running_pipeline(world):
 
 
 def test_a_failed_pipeline_has_nothing(world):
-    """An operator's decision; enabling gives another chance."""
+    """A failed pipeline loses its instances, and runs again when it is enabled."""
     world.pipeline()
     trio(world)
     world.settle()
@@ -744,7 +746,7 @@ def test_a_failed_pipeline_has_nothing(world):
 
 
 def test_a_document_binds_a_foreign_service(world):
-    """By port, by a reflected gRPC service, by labels; its declarations count."""
+    """A document matches a service that does not describe itself, and declares its traits."""
     world.pipeline()
     trio(world)
     world.document(
@@ -778,7 +780,7 @@ def test_a_document_binds_a_foreign_service(world):
 
 
 def test_a_static_endpoint_is_called_by_one_sidecar(world):
-    """A document that says where the service is needs no registration; one instance by default."""
+    """A static endpoint needs no registration, and gets one instance by default."""
     world.pipeline()
     trio(world)
     world.sidecar("b")

@@ -1,4 +1,4 @@
-"""What holds of plans in every world (seeded; a failure names its example)."""
+"""Properties of plans over generated, reproducible histories."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def check(world):
             one.service_name == stage and one.sidecar_id in usable
             for one in state.services.values()
         )
-        # An instance leaves when it has given back what it read, or ended what it has begun.
+        # An instance is removed after it has released its partitions or drained.
         gives_back = {
             row.index for row in state.partitions_of(P, stage) if row.revoked_ms is not None
         }
@@ -123,8 +123,9 @@ def check(world):
 @settings(max_examples=40, deadline=None, derandomize=True)
 @given(history=steps, busy=st.booleans())
 def test_plans_come_to_rest_and_keep_the_promises(make_world, history, busy):
-    """After every event one plan is enough, and another one for what is given back; and what is
-    recorded is what was promised.
+    """After every event the planner converges and its invariants hold.
+
+    One plan is enough, plus a second one for released partitions.
     """
     world = make_world(busy=busy)
     world.pipeline()
@@ -149,7 +150,7 @@ def test_plans_come_to_rest_and_keep_the_promises(make_world, history, busy):
 @settings(max_examples=40, deadline=None, derandomize=True)
 @given(history=steps, stranger=st.sampled_from(["transform:other", "sink:other"]))
 def test_what_does_not_concern_a_pipeline_changes_nothing(make_world, history, stranger):
-    """A sidecar with other services comes and goes: nothing is planned."""
+    """A sidecar with unrelated services joins and leaves without changing any assignment."""
     world = make_world()
     world.pipeline()
     for step in history:

@@ -1,4 +1,4 @@
-"""The planner that remembers says what the whole plan says, and looks at what changed alone."""
+"""The incremental planner matches the full plan, and replans only affected pipelines."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ history = st.lists(
         st.tuples(st.just("document"), st.sampled_from(["mid", "out"]), st.sampled_from(DOCUMENTS)),
         st.tuples(st.just("forget"), st.sampled_from(["mid", "out"])),
         st.tuples(st.sampled_from(["wait", "remark", "redrive", "restored"])),
-        # How many of the planned commands are proposed before something else happens.
+        # The number of planned commands that are proposed before the next event.
         st.tuples(st.just("propose"), st.integers(0, 4)),
         st.tuples(st.just("settle")),
     ),
@@ -78,7 +78,7 @@ def act(world, step):
     state = world.state
     match step:
         case ("register", sidecar_id, services, boot, namespace, bounded):
-            with suppress(CommandRejected):  # a boot that another one has replaced
+            with suppress(CommandRejected):  # A newer boot has replaced this one.
                 world.sidecar(
                     sidecar_id,
                     *services,
@@ -135,7 +135,7 @@ def act(world, step):
 
 
 def run_step(world, step):
-    """Let something happen, compare both planners, and maybe propose what they say."""
+    """Apply an event, compare both planners, and propose their commands if the step says so."""
     act(world, step)
     match step:
         case ("remark",):
@@ -155,14 +155,14 @@ def run_step(world, step):
 @settings(max_examples=40, deadline=None, derandomize=True)
 @given(steps=history, busy=st.booleans())
 def test_what_it_remembers_changes_no_plan(make_world, steps, busy):
-    """Pipelines that share services, whatever happens and however little of a plan is recorded."""
+    """Both planners agree for any history, even if plans are only partly applied."""
     world = make_world(busy=busy)
     for step in steps:
         run_step(world, step)
 
 
 def many(world, count):
-    """Pipelines with services of their own, all running."""
+    """Start `count` pipelines, each with its own services."""
     for n in range(count):
         world.sidecar(f"s{n}", f"source:src{n}", f"sink:out{n}", bounded=True)
         world.pipeline(f"p{n}", source=f"src{n}", steps=[], sink=f"out{n}")
@@ -170,7 +170,7 @@ def many(world, count):
 
 
 def cost(world, event):
-    """How many pipelines are planned for an event until nothing is left to propose."""
+    """Return how many pipelines are planned after an event until the plan is empty."""
     before = world.replanner.planned
     event()
     world.settle()
@@ -179,7 +179,10 @@ def cost(world, event):
 
 @pytest.mark.parametrize("count", [3, 30])
 def test_a_change_costs_what_it_concerns(world, count):
-    """However many pipelines there are. What is recorded of a plan is looked at once again."""
+    """The cost of a change does not depend on the number of pipelines.
+
+    An affected pipeline is planned twice: for the change, and again after its plan is applied.
+    """
     many(world, count)
     owner = world.state.partitions["default/p1", "src1", "0"]
     commit = {"pipeline_id": "default/p1", "stage": "src1", "partition": "0", "term": owner.term}
@@ -199,7 +202,7 @@ def test_a_change_costs_what_it_concerns(world, count):
 
 
 def test_what_waits_is_planned_for_names_like_its_own(world):
-    """Others say nothing of why it waits."""
+    """A new service replans only the pending pipelines that wait for a similar name."""
     for n in range(9):
         world.pipeline(f"p{n}", source="orders", steps=[], sink="prints" if n < 3 else "ledger")
     world.sidecar("a", "source:orders")
@@ -210,7 +213,7 @@ def test_what_waits_is_planned_for_names_like_its_own(world):
 
 
 def test_the_state_may_move_between_two_steps(world):
-    """What was planned already is planned again in the next round, the rest as it is by then."""
+    """A change during a round affects pipelines not yet planned; the rest wait for the next."""
     many(world, 4)
     planner = Replanner()
     steps = planner.steps(world.state)
@@ -225,7 +228,7 @@ def test_the_state_may_move_between_two_steps(world):
 
 @pytest.mark.slow
 def test_a_source_with_ten_thousand_partitions_starts(world):
-    """In several entries, each of which the log takes."""
+    """The plan for 10,000 partitions is split into entries that fit in the log."""
     world.pipeline(source="src", steps=[], sink="out")
     world.sidecar("a", "source:src", partitions=tuple(map(str, range(10_000))))
     world.sidecar("b", "sink:out")
@@ -239,7 +242,7 @@ def test_a_source_with_ten_thousand_partitions_starts(world):
 
 
 def test_a_name_that_was_pointed_out_stays_while_it_is_registered(world):
-    """A reason that changed with every name that comes nearer would fill the log."""
+    """A suggestion does not change for each closer name, because that would fill the log."""
     world.pipeline(source="src", steps=[], sink="prints")
     world.sidecar("a", "source:src")
     world.sidecar("b", "sink:point")
@@ -251,7 +254,7 @@ def test_a_name_that_was_pointed_out_stays_while_it_is_registered(world):
 
 
 def test_among_many_names_none_is_pointed_out(world, monkeypatch):
-    """And a name that comes concerns nobody who lacks another, until they are few again."""
+    """With too many names there is no suggestion, and a new name causes no replanning."""
     monkeypatch.setattr(matching, "COMPARED_MAX", 2)
     world.pipeline(source="src", steps=[], sink="prints")
     world.sidecar("a", "source:src")

@@ -1,4 +1,4 @@
-"""The specification's samples in their Python form, on a replicated log of three in memory."""
+"""The specification's samples in Python, on an in-memory cluster of three nodes."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ async def raft_node() -> AsyncIterator[object]:
 
 @pytest.mark.virtual_time
 async def test_service_registry(raft_node):
-    """Register, query, stay alive, clean up."""
+    """The sample registers a service, queries it, sends a heartbeat and cleans up."""
     labels = {"env": "prod"}
     registry = ServiceRegistry.new(raft_node)
 
@@ -70,7 +70,7 @@ async def test_service_registry(raft_node):
 
 @pytest.mark.virtual_time
 async def test_group_coordinator(raft_node):
-    """Join, read, leave; the generation counts."""
+    """The sample joins, reads and leaves a group, and each change raises the generation."""
     coordinator = GroupCoordinator.new(raft_node)
 
     assignment = await coordinator.join_group("group-1", "member-1", "kafka-source", ["topic-1"])
@@ -88,7 +88,7 @@ async def test_group_coordinator(raft_node):
 
 @pytest.mark.virtual_time
 async def test_load_balancer(raft_node):
-    """Round robin and weights over what is registered."""
+    """The sample selects among registered services by round robin and by weight."""
     registry = ServiceRegistry.new(raft_node)
     for number in (1, 2):
         await registry.register(f"s{number}", "svc", ServiceType.Transform, f"10.0.0.{number}:1")
@@ -104,11 +104,11 @@ async def test_load_balancer(raft_node):
 
 @pytest.mark.parametrize("kind", ["Source", "Transform", "Sink"])
 async def test_service_types(kind):
-    """The names of the specification, and those of Python."""
+    """The specification's spelling is an alias of the Python member."""
     assert getattr(ServiceType, kind) is getattr(ServiceType, kind.upper())
 
 
 @pytest.mark.parametrize("health", ["Healthy", "Degraded", "Unhealthy", "Unknown"])
 async def test_service_healths(health):
-    """The names of the specification, and those of Python."""
+    """The specification's spelling is an alias of the Python member."""
     assert getattr(ServiceHealth, health) is getattr(ServiceHealth, health.upper())

@@ -95,13 +95,14 @@ class ClusterTls:
     ) -> ClusterTls:
         """Load credentials from PEM files. New connections pick up replaced files.
 
+        The files are checked for changes at most once every `reload_seconds`.
+
         Raises:
             ClusterTlsError: A file cannot be read, or the credentials are invalid (see `from_pem`).
         """
         _check_complete({"cert": cert, "key": key, "ca": ca, "server_name": server_name})
-        return cls(
-            _config(cert, key, ca, server_name), lambda: (_file(cert), _file(key), _file(ca))
-        )
+        config = _config(cert, key, ca, server_name)
+        return cls(config, lambda: (_file(cert), _file(key), _file(ca)), reload_seconds)
 
     @property
     def node_id(self) -> NodeId:

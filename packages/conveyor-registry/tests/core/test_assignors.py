@@ -1,4 +1,4 @@
-"""The one assignor: complete, even, sticky, and the same everywhere."""
+"""The partition assignor is complete, balanced, sticky and deterministic."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ def loads(result, crew):
 
 
 def test_without_a_past_it_gives_ranges():
-    """As Kafka's range assignor: neighbours stay together, the first ones have one more."""
+    """As in Kafka's range assignor, ranges are contiguous and the first members get the extras."""
     assert assign(range(7), ["b", "a", "c"], {}) == {
         0: "a", 1: "a", 2: "a", 3: "b", 4: "b", 5: "c", 6: "c"
     }  # fmt: skip
 
 
 def test_nobody_gets_nothing():
-    """No members, no owners; more members than partitions, some stay idle."""
+    """Without members nothing is assigned; with more members than partitions, some stay idle."""
     assert assign(range(3), [], {0: "a"}) == {}
     assert sorted(loads(assign(range(2), ["a", "b", "c"], {}), "abc")) == [0, 1, 1]
 
@@ -35,10 +35,10 @@ def test_nobody_gets_nothing():
 @settings(max_examples=100, deadline=None, derandomize=True)
 @given(count=st.integers(0, 20), crew=members, past=pasts)
 def test_complete_even_and_least_movement(count, crew, past):
-    """Everybody has an owner, loads differ by one at most, and nothing moves that need not.
+    """Every partition has an owner, loads differ by at most one, and movement is minimal.
 
-    The least movement is known: each member may keep as many as its share, the larger shares go to
-    those that have the most.
+    The minimum is known: each member may keep up to its share, and the larger shares go to the
+    members that hold the most.
     """
     result = assign(range(count), list(crew), past)
     assert set(result) == set(range(count))
@@ -60,7 +60,7 @@ def test_complete_even_and_least_movement(count, crew, past):
     past=st.dictionaries(st.integers(0, 12), st.integers(0, 4)),
 )
 def test_eligibility_is_kept_and_evened_out(allowed, crew, past):
-    """Only who may have a partition gets it, and no single exchange would make it more even."""
+    """Only eligible members get a partition, and no single move would improve the balance."""
     eligible = {part: frozenset(who) for part, who in enumerate(allowed)}
     parts = range(len(allowed))
     result = assign(parts, list(crew), past, eligible)
@@ -76,7 +76,7 @@ def test_eligibility_is_kept_and_evened_out(allowed, crew, past):
 
 @pytest.mark.slow
 def test_four_thousand_partitions_are_assigned_at_once():
-    """The largest group is no reason to stop the leader."""
+    """Assigning the largest allowed group does not stall the leader."""
     crew = [f"m{n}" for n in range(200)]
     first = assign(range(4_096), crew, {})
     then = assign(range(4_096), crew[:-1], first)

@@ -1,4 +1,4 @@
-"""Picking one of several."""
+"""Selection of one instance among several."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from conveyor_registry.core.balance import after, heaviest
 
 
 def test_round_robin_goes_on_after_the_last():
-    """Also when the last one is gone, and around the end."""
+    """Round robin wraps around, and continues correctly if the previous pick is gone."""
     assert after(["b", "a", "c"], None) == "a"
     assert after(["b", "a", "c"], "a") == "b"
     assert after(["a", "c"], "b") == "c"
@@ -16,7 +16,7 @@ def test_round_robin_goes_on_after_the_last():
 
 
 def test_weights_are_kept_and_spread():
-    """5, 1, 1 in seven picks, and the heavy one is not picked five times in a row (nginx)."""
+    """Weights 5, 1 and 1 are met in seven picks and interleaved, as in nginx."""
     credit: dict[str, int] = {}
     picks = [heaviest({"a": 5, "b": 1, "c": 1}, credit) for _ in range(7)]
     assert picks == ["a", "a", "b", "a", "c", "a", "a"]
@@ -25,7 +25,7 @@ def test_weights_are_kept_and_spread():
 
 
 def test_no_weight_is_nobody():
-    """And who has none is never picked."""
+    """An instance with weight zero is never picked."""
     credit: dict[str, int] = {}
     assert heaviest({"a": 0}, credit) is None
     assert {heaviest({"a": 0, "b": 1}, credit) for _ in range(5)} == {"b"}

@@ -1,4 +1,4 @@
-"""An exactly-once pipeline gets other stages and edges only while nothing is under way."""
+"""The topology of an exactly-once pipeline can change only while no record is in flight."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def refused(world, **spec) -> bool:
 @pytest.fixture
 def running(world):
     world.pipeline(**EXACTLY, **STAGES)
-    assert not refused(world, **EXACTLY, **OTHERS)  # it has read nothing
+    assert not refused(world, **EXACTLY, **OTHERS)  # It has not read anything yet.
     world.sidecar("a", "source:src", stable_offsets=True)
     world.sidecar("b", "transform:mid")
     world.sidecar("c", "sink:out", transactional=True)
@@ -43,7 +43,7 @@ def running(world):
 
 
 def test_one_that_waits_for_its_source_has_read_nothing(world) -> None:
-    """Though it is recorded that its windows have to be given out at the end."""
+    """A pipeline that never had a source may change, although its end of input is recorded."""
     world.pipeline(**STAGES)
     world.sidecar("b", "transform:mid", hears_of_end=True)
     world.settle()
@@ -52,7 +52,7 @@ def test_one_that_waits_for_its_source_has_read_nothing(world) -> None:
 
 
 def test_a_running_one_keeps_its_stages(running) -> None:
-    """All else may change, and a pipeline that promises less may change everything."""
+    """Only the topology is fixed, and only if the old or the new version is exactly-once."""
     assert refused(running, **EXACTLY, **OTHERS)
     assert refused(running, **OTHERS)
     assert not refused(running, **EXACTLY, **STAGES, enabled=False)
@@ -64,7 +64,7 @@ def test_a_running_one_keeps_its_stages(running) -> None:
 
 @pytest.mark.parametrize("drained", [True, False])
 def test_a_stopped_one_may_change_if_it_was_drained(running, drained: bool) -> None:
-    """What was left open comes again, by the ways that it knows."""
+    """Unacknowledged records are redelivered along their old route, so that route must remain."""
     running.raft.apply(RouterCommand.DisablePipeline(pipeline_id=P))
     running.settle()
     if drained:

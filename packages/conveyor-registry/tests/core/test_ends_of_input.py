@@ -1,4 +1,4 @@
-"""When stages with windows are asked for what is left, told through what is recorded."""
+"""Tests of when stages with windows are told to flush at the end of input."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ CHAIN = {"source": "src", "steps": ["hours", "days"], "sink": "out"}
 
 @pytest.fixture
 def chain(world):
-    """Two stages with windows, one behind the other; two instances run the first."""
+    """Return a world with two consecutive windowed stages; the first has two instances."""
     world.pipeline(**CHAIN)
     world.sidecar("a", "source:src", "sink:out", bounded=True, partitions=("1", "2"))
     world.sidecar("b", "transform:hours", hears_of_end=True)
@@ -22,7 +22,7 @@ def chain(world):
 
 
 def test_each_stage_has_its_turn_and_then_the_pipeline_is_completed(chain):
-    """An end is recorded from the beginning, and nobody's before its time."""
+    """Each end of input is recorded from the start, but assigned only after upstream finishes."""
     chain.finish("1")
     chain.settle()
     assert chain.readers("hours") == {"0": "", "1": ""}
@@ -44,7 +44,7 @@ def test_each_stage_has_its_turn_and_then_the_pipeline_is_completed(chain):
 
 
 def test_an_end_outlives_its_instance(chain):
-    """What an instance had on its way is known by its name; the other one goes on with it."""
+    """An end of input keeps its name when its instance goes, and another instance resumes it."""
     chain.finish("1", "2")
     chain.settle()
     chain.sidecar("b")
@@ -59,7 +59,7 @@ def test_an_end_outlives_its_instance(chain):
 
 
 def test_an_end_stays_with_who_works_on_it(chain):
-    """Neither a sidecar that drains nor one that is there again takes it away from them."""
+    """An end of input in progress is not moved by draining or by a sidecar that returns."""
     chain.finish("1", "2")
     chain.settle()
     chain.busy = True
@@ -76,7 +76,7 @@ def test_an_end_stays_with_who_works_on_it(chain):
 
 
 def test_what_was_begun_goes_on_when_more_is_read(chain):
-    """The service repeats what it has answered, which may not have reached its sinks."""
+    """The service repeats its earlier output, which may not have reached the sinks."""
     chain.finish("1", "2")
     chain.settle()
     chain.sidecar("a", "source:src", "sink:out", bounded=True, partitions=("1", "2", "3"))
@@ -86,7 +86,7 @@ def test_what_was_begun_goes_on_when_more_is_read(chain):
 
 
 def test_a_source_that_is_read_on_has_its_end_before_it(chain):
-    """New partitions, too."""
+    """A new source partition resets the end of input of the downstream stages."""
     chain.finish("1", "2")
     chain.settle()
     chain.finish("0", "1", stage="hours")
@@ -102,7 +102,7 @@ def test_a_source_that_is_read_on_has_its_end_before_it(chain):
 
 
 def test_only_sources_that_lead_to_a_stage_count(world):
-    """Another one may go on for ever."""
+    """An unbounded source on another branch does not delay a stage's end of input."""
     stages = [
         {"id": "file", "source": "file"},
         {"id": "live", "source": "live"},

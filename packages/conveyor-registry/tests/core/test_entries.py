@@ -1,4 +1,4 @@
-"""Decisions in pieces that the log takes."""
+"""Splitting decisions into entries that fit in the log."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ def phase(reason=""):
 
 
 def test_what_fits_is_one_entry():
-    """A single command stands alone, several are a batch, nothing is nothing."""
+    """One command is its own entry, several form a batch, and none yields no entry."""
     assert entries([]) == lists([]) == []
     assert entries([phase()]) == [phase()]
     assert entries([phase(), phase("x")]) == [C.Batch(commands=(phase(), phase("x")))]
 
 
 def test_long_lists_and_long_names_are_cut():
-    """In order, with nothing lost, and each piece below the log's bound."""
+    """Splitting preserves order, loses nothing and keeps each entry within the size limit."""
     names = [f"{number:04}" + "ж" * 249 for number in range(5_000)]
     slots = [PartitionSlot(partition=name, index=0) for name in names]
     pieces = lists(slots)
@@ -36,7 +36,6 @@ def test_long_lists_and_long_names_are_cut():
 
 
 def test_many_commands_are_several_batches():
-    """As many as a batch takes."""
     commands = [C.RevokePipeline(pipeline_id="p", sidecar_id=f"s{n}") for n in range(BATCH_MAX + 1)]
     found = entries(commands)
     assert [one for batch in found for one in getattr(batch, "commands", (batch,))] == commands

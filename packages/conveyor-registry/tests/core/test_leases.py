@@ -1,4 +1,4 @@
-"""What silence means."""
+"""Lease expiry and recovery."""
 
 from __future__ import annotations
 
@@ -24,21 +24,21 @@ LEASE = Lease(id="s", lease_ms=30_000, silent_ms=0, spoke=True, unhealthy=False)
     ],
 )
 def test_unhealthy_after_one_lease_removed_after_two_more(silent_ms, unhealthy, step):
-    """And well as soon as it speaks."""
+    """An unhealthy lease also recovers as soon as a heartbeat arrives."""
     verdict = judge(replace(LEASE, silent_ms=silent_ms, unhealthy=unhealthy))
     assert (None if verdict is None else verdict.step) == step
 
 
 def test_only_who_spoke_recovers():
-    """The grace of a new leader is no sign of life."""
+    """The grace period of a new leader does not count as a heartbeat."""
     assert judge(replace(LEASE, unhealthy=True, spoke=False)) is None
 
 
 def test_the_reason_is_in_words():
-    """An operator reads how long and how long was allowed."""
+    """The reason states the length of the silence and of the lease."""
     verdict = judge(replace(LEASE, silent_ms=31_250))
     assert verdict is not None
-    assert verdict.reason == "not heard of for 31.2 s, its lease is 30.0 s"
+    assert verdict.reason == "not heard of for 31.2 s, so its lease of 30.0 s has expired"
 
 
 @pytest.mark.parametrize(
@@ -46,5 +46,5 @@ def test_the_reason_is_in_words():
     [(4, 4, False), (5, 5, True), (5, 16, True), (5, 17, False), (31, 100, True), (30, 100, False)],
 )
 def test_mass_expiry_is_more_than_thirty_percent_and_at_least_five(silent, total, mass):
-    """Small clusters may lose everybody; large ones doubt themselves first."""
+    """A small cluster may expire all leases; a large one first suspects its own leader."""
     assert is_mass_expiry(silent, total) is mass

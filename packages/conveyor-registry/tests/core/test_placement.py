@@ -36,18 +36,18 @@ A, B, C = ("a", "a/s"), ("b", "b/s"), ("c", "c/s")
 
 
 def test_fewer_wanted_drops_the_highest():
-    """And keeps the others where they are."""
+    """Lower parallelism removes the highest indexes and leaves the others in place."""
     everybody = [one("a"), one("b"), one("c")]
     assert placed({0: B, 1: A, 2: C}, everybody, wanted=2) == {0: B, 1: A}
 
 
 def test_a_service_runs_one_instance():
-    """Also if it was recorded twice."""
+    """A service runs only one instance, even if it was recorded for two."""
     assert placed({0: A, 1: A}, [one("a"), one("b")]) == {0: A, 1: B}
 
 
 def test_the_healthy_and_the_idle_come_first():
-    """Degraded services only when they are needed; loaded sidecars after idle ones."""
+    """Degraded services are used only when needed, and idle sidecars come before loaded ones."""
     slow = one("a", health=ServiceHealth.DEGRADED)
     assert placed({}, [slow, one("b"), one("c")], wanted=2) == {0: B, 1: C}
     assert placed({}, [slow, one("b")], wanted=2) == {0: B, 1: A}
@@ -55,6 +55,6 @@ def test_the_healthy_and_the_idle_come_first():
 
 
 def test_if_nobody_is_usable_what_there_is_stays():
-    """What is gone altogether does not."""
+    """Without a usable candidate, an instance stays on its service unless the service is gone."""
     assert placed({0: A, 1: B}, [one("a", usable=False)]) == {0: A}
     assert placed({}, [one("a", usable=False)]) == {}

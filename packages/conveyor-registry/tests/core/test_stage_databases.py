@@ -59,7 +59,7 @@ def seek(world, source: str, ordinal: int = 0, *, restored: bool = False) -> Non
 
 @pytest.fixture
 def running(world):
-    """Both sources have got somewhere."""
+    """Return a running pipeline in which both sources have committed positions."""
     world.pipeline(**spec())
     world.sidecar("sources", "source:src", "source:clock", stable_offsets=True)
     start(world, "m", "db-m@1")
@@ -72,14 +72,14 @@ def running(world):
 
 @pytest.fixture
 def lost(running):
-    """The transform and the sink have come back with other databases."""
+    """Return a pipeline whose transform and sink have restarted with other databases."""
     start(running, "m", "db-new@1")
     start(running, "o", "db-empty", "out")
     return running
 
 
 def test_instances_with_other_databases_are_left_out(running) -> None:
-    """Even if they are more. Those that share it run, and so does one that does not say."""
+    """Only instances with the recorded database, or with none, run, even if they are fewer."""
     for sidecar_id, database in {"a": "db-a", "b": "db-a", "c": "db-m@1", "d": ""}.items():
         start(running, sidecar_id, database)
     assert runners(running) == ["c", "d", "m"]
@@ -89,7 +89,7 @@ def test_instances_with_other_databases_are_left_out(running) -> None:
 
 
 def test_one_copy_of_a_file_is_used_at_a_time(running) -> None:
-    """A disk may move to another host."""
+    """A copy of the database is used only after the original is gone, as when a disk moves."""
     start(running, "a", "db-m@2")
     assert runners(running) == ["m"]
     assert "a/1/mid has a copy of it" in running.phase()[1]
@@ -98,7 +98,7 @@ def test_one_copy_of_a_file_is_used_at_a_time(running) -> None:
 
 
 def test_after_a_pause_no_copy_is_guessed(running) -> None:
-    """The one that was left out lacks what the stage has done since it was made."""
+    """After a pause the stage waits instead of choosing a copy, because one may be stale."""
     start(running, "a", "db-m@2")
     running.raft.apply(C.DisablePipeline(pipeline_id=P))
     running.drained.update((P, sidecar_id) for sidecar_id in ("sources", "m", "o"))
@@ -124,7 +124,10 @@ def test_a_rolling_update_to_an_empty_disk_holds_the_stage_up(running) -> None:
 
 
 def test_the_reason_says_what_is_lost_and_how_to_go_on(lost) -> None:
-    """Of each stage; a checkpoint has nothing of a sink. Neither a pause nor a restart forgets."""
+    """The reason lists recovery options by stage, and survives a pause and a snapshot.
+
+    It does not suggest a checkpoint for a sink, because checkpoints do not contain sinks.
+    """
     lost.raft.apply(C.DisablePipeline(pipeline_id=P))
     lost.drained.add((P, "sources"))
     lost.settle()
@@ -168,7 +171,7 @@ def test_no_seek_takes_a_stage_from_a_database_that_is_there(running) -> None:
 
 
 def test_a_database_is_abandoned_once(lost) -> None:
-    """The key may stay in the document: it accepts no later loss, nor the old one's return."""
+    """A leftover `abandonDatabase` accepts neither a later loss nor the old database."""
     lost.pipeline(update=True, **spec(abandonDatabase="db-m"))
     lost.settle()
     assert runners(lost) == ["m"]
@@ -176,11 +179,11 @@ def test_a_database_is_abandoned_once(lost) -> None:
     start(lost, "a", "db-m@1")
     assert not runners(lost)
     assert "its database db-new" in lost.phase()[1]
-    assert "a/1/mid has the abandoned db-m" in lost.phase()[1]
+    assert "a/1/mid has the abandoned database db-m" in lost.phase()[1]
 
 
 def test_a_pipeline_that_promises_less_takes_any(lost) -> None:
-    """And when it promises more again, a stage keeps what most of its instances have."""
+    """At-least-once accepts any database; a return to exactly-once picks the most common one."""
     lost.pipeline(update=True, **spec("at-least-once"))
     start(lost, "a", "db-a")
     start(lost, "n", "db-new@1")
@@ -192,12 +195,12 @@ def test_a_pipeline_that_promises_less_takes_any(lost) -> None:
 
 
 def test_a_database_that_is_away(world) -> None:
-    """Nothing runs before it is known, and nothing is recorded before something runs."""
+    """A stage waits until its database is known, and none is recorded before the pipeline runs."""
     world.pipeline(**spec())
     start(world, "o", "db-first", "out")
     world.sidecar("sources", "source:src", "source:clock", stable_offsets=True)
     start(world, "m", "?")
-    waits = "stage 'mid' waits for a database: m/1/mid has not reached its own yet"
+    waits = "stage 'mid' waits for a database: m/1/mid has not connected to its database yet"
     assert world.phase() == (PipelinePhase.PENDING, waits)
     start(world, "o", "db-o", "out")
     start(world, "m", "db-m")

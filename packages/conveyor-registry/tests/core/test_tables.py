@@ -1,4 +1,4 @@
-"""What a sidecar is told."""
+"""The assignment table that a sidecar receives."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def running(world):
 
 
 def test_everything_of_the_pipelines_it_takes_part_in(world):
-    """All instances of all stages, the documents that the stages name, its own partitions."""
+    """A table has every instance of the pipeline, its documents and the sidecar's partitions."""
     running(world)
     table = world.table("b")
     (pipeline,) = table.pipelines
@@ -44,7 +44,7 @@ def test_everything_of_the_pipelines_it_takes_part_in(world):
 
 
 def test_partitions_go_on_where_they_were_committed(world):
-    """Position, next ordinal and end; nothing for what was never committed."""
+    """A table has each partition's committed position, next ordinal and finished flag."""
     running(world)
     commit = {"pipeline_id": P, "stage": "src", "partition": "2", "term": 1, "ordinal": 7}
     world.raft.apply(C.CommitPositions(commits=({**commit, "position": b"\x07"},)))
@@ -60,7 +60,7 @@ def test_partitions_go_on_where_they_were_committed(world):
 
 
 def test_equal_facts_are_equal_tables(world):
-    """Positions, renewals and other sidecars' arrivals do not make another table."""
+    """Commits, lease renewals and unrelated sidecars do not change a table."""
     running(world)
     before = world.table("a")
     commit = {"pipeline_id": P, "stage": "src", "partition": "2", "term": 1, "ordinal": 7}
@@ -76,7 +76,7 @@ def test_equal_facts_are_equal_tables(world):
 
 
 def test_a_silent_sidecars_instances_are_shown_as_unhealthy(world):
-    """Producers may look for others before the routers have decided."""
+    """Producers can avoid an unhealthy instance before the routers have reassigned it."""
     running(world)
     world.raft.apply(C.UpdateSidecarHealth(sidecar_id="c", health="Unhealthy", reason="silent"))
     health = {one.stage: one.health for one in world.table("a").pipelines[0].instances}
@@ -85,7 +85,7 @@ def test_a_silent_sidecars_instances_are_shown_as_unhealthy(world):
 
 
 def test_nobody_has_an_empty_table(world):
-    """Unknown, or without anything to do."""
+    """An unknown or idle sidecar has an empty table."""
     running(world)
     assert (world.table("nobody").boot_id, world.table("nobody").pipelines) == ("", ())
     world.sidecar("idle")
@@ -93,7 +93,7 @@ def test_nobody_has_an_empty_table(world):
 
 
 def test_a_document_of_another_release_does_not_hide_the_instances(world):
-    """The assignment speaks for itself."""
+    """A table lists the assigned instances even if this release cannot read the manifest."""
     running(world)
     record = world.state.pipelines[P]
     world.raft.apply(C.UpdatePipeline(pipeline_id=P, manifest=b'{"kind":"Later"}', digest="later"))

@@ -1,4 +1,4 @@
-"""A valid pipeline in plain data, to be bent by the tests."""
+"""A valid pipeline as plain data, which the tests modify."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""Which addresses others may be told to connect to. None of them is connected to."""
+"""Validation of advertised addresses. The tests connect to none of them."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ BAD = {
 
 @pytest.mark.parametrize("address", GOOD)
 def test_loopback_pods_and_names_stay_possible(address: str) -> None:
-    """Pods of large clusters in clouds have addresses of 240.0.0.0/4, too."""
+    """Loopback, pod and DNS addresses are valid, including the 240.0.0.0/4 of large clusters."""
     check_address(address)
     check_address(address, beside=True)
 

@@ -1,4 +1,4 @@
-"""Conditions in CEL: an extra, checked like the small language."""
+"""CEL conditions, an optional extra that is validated like the built-in language."""
 
 import sys
 
@@ -11,7 +11,7 @@ from conveyor_registry.model.predicate import PredicateError, parse_predicate
 def test_without_the_extra_the_author_learns_what_to_install(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Not a traceback, and not when records flow."""
+    """Without the extra, parsing a CEL condition fails with the name of the extra to install."""
     monkeypatch.setitem(sys.modules, "cel_expr_python", None)
     cel._environment.cache_clear()
     with pytest.raises(PredicateError, match=r"conveyor-registry\[cel\]"):
@@ -30,7 +30,7 @@ def test_without_the_extra_the_author_learns_what_to_install(
     ],
 )
 def test_it_sees_what_the_small_language_sees(text: str, holds: bool) -> None:
-    """What cannot be evaluated for a record does not hold."""
+    """CEL sees the same fields, and a condition that cannot be evaluated is false."""
     pytest.importorskip("cel_expr_python", reason="the extra conveyor-registry[cel] is missing")
     predicate = parse_predicate(f"cel: {text}")
     assert predicate.matches(b"k17", "flight", 2_000, {"carrier": "AA"}) is holds
@@ -46,7 +46,7 @@ def test_it_sees_what_the_small_language_sees(text: str, holds: bool) -> None:
     ],
 )
 def test_a_mistake_has_its_position(text: str, reason: str, at: str) -> None:
-    """In the text as its author wrote it."""
+    """An error's position refers to the original text, including the `cel:` prefix."""
     pytest.importorskip("cel_expr_python", reason="the extra conveyor-registry[cel] is missing")
     with pytest.raises(PredicateError, match=reason) as refused:
         parse_predicate(text)

@@ -4,12 +4,11 @@ from conveyor_registry.model import Change, Pipeline, changes
 
 
 def test_equal_documents_have_no_changes(pipeline: Pipeline) -> None:
-    """Nothing to say, nothing to do."""
     assert changes(pipeline, Pipeline.parse(pipeline.canonical())) == []
 
 
 def test_a_changed_value_is_named_by_stage(flights: dict[str, Any], pipeline: Pipeline) -> None:
-    """Stages are known by their ids, whatever their number."""
+    """A change identifies a stage by its ID, not by its index."""
     flights["spec"]["stages"][2]["parallelism"] = "3"
     assert changes(pipeline, Pipeline.of(flights)) == [
         Change("spec.stages[enrich].parallelism", 2, 3)
@@ -17,7 +16,7 @@ def test_a_changed_value_is_named_by_stage(flights: dict[str, Any], pipeline: Pi
 
 
 def test_an_inserted_stage_is_one_addition(flights: dict[str, Any], pipeline: Pipeline) -> None:
-    """What stands behind it has not changed; edges are known by their ends."""
+    """Inserting a stage does not change later stages; edges are identified by their endpoints."""
     flights["spec"]["stages"].insert(1, {"id": "mask", "transform": "mask"})
     flights["spec"]["edges"][0]["to"] = "mask"
     flights["spec"]["edges"].insert(1, {"from": "mask", "to": "drop-cancelled"})
@@ -31,13 +30,12 @@ def test_an_inserted_stage_is_one_addition(flights: dict[str, Any], pipeline: Pi
 
 
 def test_a_new_order_is_a_change(flights: dict[str, Any], pipeline: Pipeline) -> None:
-    """The same stages in another order are another document, and it shows."""
+    """Reordering the stages is reported as a change."""
     flights["spec"]["stages"].reverse()
     (change,) = changes(pipeline, Pipeline.of(flights))
     assert change.path == "spec.stages"
 
 
 def test_a_new_document_is_one_change(pipeline: Pipeline) -> None:
-    """Before it there was nothing."""
     (change,) = changes(None, pipeline)
     assert change.before is None

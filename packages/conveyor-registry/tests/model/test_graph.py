@@ -12,7 +12,7 @@ def graph(stages: str, *edges: str) -> Graph:
 
 
 def test_fan_out_and_fan_in() -> None:
-    """A diamond has both, and its order keeps the document's."""
+    """A diamond has fan-out and fan-in, and ties in its order follow the document."""
     diamond = graph("adcb", "ab", "ac", "bd", "cd")
     assert [edge.to_stage for edge in diamond.outgoing("a")] == ["b", "c"]
     assert [edge.from_stage for edge in diamond.incoming("d")] == ["b", "c"]
@@ -27,7 +27,7 @@ def test_fan_out_and_fan_in() -> None:
     [(["aa"], "aa"), (["ab", "ba"], "aba"), (["ab", "bc", "cd", "db"], "bcdb")],
 )
 def test_a_cycle_is_named_as_a_path(edges: list[str], path: str) -> None:
-    """The path begins and ends with the same stage, and order() refuses with it."""
+    """A cycle begins and ends with the same stage, and `order()` raises with that path."""
     found = graph("abcd", *edges)
     assert found.cycle() == tuple(path)
     with pytest.raises(ValueError, match=" -> ".join(path)):
@@ -35,12 +35,12 @@ def test_a_cycle_is_named_as_a_path(edges: list[str], path: str) -> None:
 
 
 def test_edges_to_nowhere_are_left_out() -> None:
-    """A graph of a broken document can still be walked."""
+    """The graph of an invalid document can still be traversed."""
     assert graph("ab", "ab", "ax", "xb").order() == ("a", "b")
 
 
 def test_a_long_chain_needs_no_recursion() -> None:
-    """Depth is bounded by the document, not by the interpreter's stack."""
+    """The depth of a graph is not limited by the interpreter's stack."""
     ids = [f"s{i}" for i in range(3_000)]
     edges = [Edge(from_stage=a, to_stage=b) for a, b in pairwise(ids)]
     assert Graph(ids, edges).cycle() is None
@@ -48,7 +48,7 @@ def test_a_long_chain_needs_no_recursion() -> None:
 
 @given(st.lists(st.tuples(st.integers(0, 7), st.integers(0, 7)), max_size=20))
 def test_order_and_cycle_agree(pairs: list[tuple[int, int]]) -> None:
-    """Either there is an order in which all edges point forward, or a cycle along real edges."""
+    """A graph has either a topological order or a cycle along existing edges."""
     ids = [f"s{i}" for i in range(8)]
     edges = [Edge(from_stage=ids[a], to_stage=ids[b]) for a, b in pairs]
     found = Graph(ids, edges)

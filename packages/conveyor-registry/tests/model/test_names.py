@@ -5,13 +5,13 @@ from conveyor_registry.model import is_loopback, is_name, nearest, split_endpoin
 
 @pytest.mark.parametrize("name", ["a", "0", "drop-cancelled", "a" * 63])
 def test_names(name: str) -> None:
-    """Labels of DNS are names."""
+    """DNS labels are valid names."""
     assert is_name(name)
 
 
 @pytest.mark.parametrize("name", ["", "A", "-a", "a-", "a_b", "a.b", "a" * 64, "ä", "a\n"])
 def test_what_is_no_name(name: str) -> None:
-    """Anything else is not, a trailing line break included."""
+    """Strings that are not DNS labels are invalid, including one with a trailing newline."""
     assert not is_name(name)
 
 
@@ -25,12 +25,11 @@ def test_what_is_no_name(name: str) -> None:
     ],
 )
 def test_nearest_finds_what_was_meant(word: str, found: str | None) -> None:
-    """Case and separators do not count; far words find nothing."""
+    """Suggestions ignore case and separators, and dissimilar words yield none."""
     assert nearest(word, ["enrich", "deadLetters", "stages"]) == found
 
 
 def test_nearest_of_nothing_is_nothing() -> None:
-    """No known words, no suggestion."""
     assert nearest("a", []) is None
 
 
@@ -43,7 +42,7 @@ def test_nearest_of_nothing_is_nothing() -> None:
     ],
 )
 def test_endpoints_are_split(text: str, host: str, port: int) -> None:
-    """Host and port come apart, with the brackets of IPv6 gone."""
+    """An endpoint splits into host and port, without the brackets of an IPv6 address."""
     assert split_endpoint(text) == (host, port)
 
 
@@ -51,7 +50,7 @@ def test_endpoints_are_split(text: str, host: str, port: int) -> None:
     "text", ["", "host", ":1", "host:", "host:65536", "::1:1", "a b:1", "h:1\n"]
 )
 def test_what_is_no_endpoint(text: str) -> None:
-    """What is not host:port is refused."""
+    """A string that is not `host:port` is rejected."""
     with pytest.raises(ValueError, match="host:port"):
         split_endpoint(text)
 
@@ -68,5 +67,4 @@ def test_what_is_no_endpoint(text: str) -> None:
     ],
 )
 def test_loopback_is_for_this_machine_alone(address: str, local: bool) -> None:
-    """Servers, settings and clients mean the same by it."""
     assert is_loopback(address) is local

@@ -25,7 +25,7 @@ def refused(data: Any) -> list[str]:
 
 
 def test_the_long_form_is_read(pipeline: Pipeline) -> None:
-    """Every key of the manual arrives with its unit converted."""
+    """Every key of the long form is parsed, with its unit converted."""
     assert (pipeline.name, pipeline.namespace, pipeline.id) == (
         "flights",
         "default",
@@ -58,7 +58,7 @@ def test_absent_edges_are_a_straight_line(flights: dict[str, Any]) -> None:
 
 
 def test_the_short_form_means_the_same_as_the_long_one(flights: dict[str, Any]) -> None:
-    """``source, steps, sink`` gives the very document that stages in order give."""
+    """The short form (`source`, `steps`, `sink`) yields the same document as the long form."""
     flights["spec"] = {"source": "in", "steps": ["a", "b"], "sink": "out"}
     short = Pipeline.of(flights)
     flights["spec"] = {
@@ -74,7 +74,7 @@ def test_the_short_form_means_the_same_as_the_long_one(flights: dict[str, Any]) 
 
 
 def test_canonical_bytes_read_back_to_the_same_document(pipeline: Pipeline) -> None:
-    """parse is the inverse of canonical, and canonical bytes are sorted and without blanks."""
+    """`parse` inverts `canonical`, whose output has sorted keys and no whitespace."""
     data = pipeline.canonical()
     assert Pipeline.parse(data) == pipeline
     assert parse_document(data).digest == pipeline.digest
@@ -84,7 +84,7 @@ def test_canonical_bytes_read_back_to_the_same_document(pipeline: Pipeline) -> N
 def test_canonical_bytes_do_not_depend_on_spelling(
     flights: dict[str, Any], pipeline: Pipeline
 ) -> None:
-    """Order of keys, other units and written-out defaults leave the digest alone."""
+    """Key order, units and explicit defaults do not affect the digest."""
     flights["spec"]["deadLetters"] = {"bytes": "1024MiB", "keep": "168h"}
     flights["spec"]["stages"][0] = {"source": "flights", "retry": None, "id": "flights"}
     flights["metadata"]["namespace"] = "default"
@@ -92,7 +92,7 @@ def test_canonical_bytes_do_not_depend_on_spelling(
 
 
 def test_canonical_bytes_are_stable(flights: dict[str, Any]) -> None:
-    """The golden bytes of a small pipeline: to change them is to change every digest."""
+    """The canonical bytes match a golden value, because changing them changes every digest."""
     flights["spec"] = {"source": "a", "sink": "b"}
     assert Pipeline.of(flights).canonical() == (
         b'{"apiVersion":"conveyor/v1","kind":"Pipeline","metadata":{"labels":{},"name":"flights",'
@@ -131,7 +131,7 @@ def test_a_stage_overrides_its_document_key_by_key(flights: dict[str, Any]) -> N
 
 
 def test_retry_grows_to_its_maximum(pipeline: Pipeline) -> None:
-    """100 ms * 2**n, at most 10 s, for any number of failures."""
+    """The delay doubles from 100 ms and is capped at 10 s for any number of failures."""
     retry = pipeline.stage("enrich").retry
     assert [retry.delay_ms(n) for n in (1, 2, 3, 8, 10_000)] == [100, 200, 400, 10_000, 10_000]
 
@@ -180,7 +180,7 @@ def test_retry_grows_to_its_maximum(pipeline: Pipeline) -> None:
 def test_a_mistake_is_named_with_its_path(
     flights: dict[str, Any], path: str, value: Any, problem: str
 ) -> None:
-    """Each kind of mistake gives one problem, at its path, within it or around it."""
+    """Each mistake yields one problem, located at its path, a parent or a child."""
     target: Any = flights
     *parents, last = path.split(".")
     for part in parents:
@@ -197,7 +197,7 @@ def test_a_mistake_is_named_with_its_path(
 
 
 def test_all_problems_are_reported_at_once(flights: dict[str, Any]) -> None:
-    """An author mends a file in one go."""
+    """All problems are reported together, so the author can fix the file in one pass."""
     flights["spec"]["stages"][0]["sorce"] = flights["spec"]["stages"][0].pop("source")
     flights["spec"]["deadLetter"] = {}
     flights["metadata"] = {}
@@ -242,14 +242,14 @@ def test_a_broken_short_form_is_refused(
     ],
 )
 def test_what_is_no_document_is_refused(data: Any, problem: str) -> None:
-    """Version and kind are checked first, for what else could be said depends on them."""
+    """`apiVersion` and `kind` are checked first, because all other checks depend on them."""
     with pytest.raises(DocumentRefused, match=problem.replace("?", r"\?")):
         document_of(data)
 
 
 @pytest.mark.parametrize("data", [b"{", b"[" * 100_000, b"\xff", b" " * (256 * 1024 + 1)])
 def test_bytes_that_are_no_document_are_refused(data: bytes) -> None:
-    """Broken, deep and huge JSON is refused, not raised through."""
+    """Malformed, deeply nested and oversized JSON raises `DocumentRefused`."""
     with pytest.raises(DocumentRefused):
         parse_document(data)
 

@@ -51,7 +51,7 @@ def holds(text: str) -> bool:
     ],
 )
 def test_what_holds(text: str) -> None:
-    """The language means what its manual says."""
+    """Conditions that match the sample record evaluate to true."""
     assert holds(text)
 
 
@@ -68,7 +68,7 @@ def test_what_holds(text: str) -> None:
     ],
 )
 def test_what_does_not_hold(text: str) -> None:
-    """Text compares as text, and what is no number is neither below nor above one."""
+    """Strings compare as strings, and a non-numeric value is neither below nor above a number."""
     assert not holds(text)
 
 
@@ -107,7 +107,7 @@ def test_what_does_not_hold(text: str) -> None:
     ],
 )
 def test_a_mistake_has_a_position(text: str, position: int, reason: str) -> None:
-    """Each mistake says what was expected, at the character where it stands."""
+    """Each syntax error says what was expected and at which character."""
     with pytest.raises(PredicateError) as caught:
         parse_predicate(text)
     assert reason in caught.value.reason
@@ -118,7 +118,7 @@ def test_a_mistake_has_a_position(text: str, position: int, reason: str) -> None
 
 
 def test_a_predicate_says_what_it_looks_at() -> None:
-    """A sidecar decodes only the fields that the predicates of an edge need."""
+    """A predicate lists the fields that it reads, so a sidecar can decode only those."""
     found = parse_predicate('headers["a"] == "x" || (key == "y" && headers["b"] > 1)')
     assert found.fields == {"headers", "key"}
     assert found.headers == {"a", "b"}
@@ -127,14 +127,14 @@ def test_a_predicate_says_what_it_looks_at() -> None:
 
 
 def test_keys_that_are_no_text_compare_exactly() -> None:
-    """Any bytes may be a key."""
+    """A key that is not valid UTF-8 can be compared."""
     found = parse_predicate('key == "k"')
     assert not found.matches(b"\xff\xfe", "", 0, {})
 
 
 @given(st.text(alphabet="keytypheadrs_im\"'[]()!=<>&| 01.-\\u", max_size=60))
 def test_any_text_is_parsed_or_refused(text: str) -> None:
-    """No text makes the parser fail in another way, and what parses never fails to evaluate."""
+    """The parser raises only `PredicateError`, and a parsed predicate always evaluates."""
     try:
         predicate = parse_predicate(text)
     except PredicateError as error:
@@ -145,7 +145,7 @@ def test_any_text_is_parsed_or_refused(text: str) -> None:
 
 @given(st.text(max_size=20))
 def test_evaluation_is_total_over_headers(value: str) -> None:
-    """Whatever a header holds, a number comparison answers, and == and != are opposites."""
+    """A numeric comparison evaluates for any header value, and `!=` is the opposite of `==`."""
     equal = parse_predicate('headers["h"] == 1').matches(b"", "", 0, {"h": value})
     unequal = parse_predicate('headers["h"] != 1').matches(b"", "", 0, {"h": value})
     assert equal is not unequal
@@ -155,7 +155,7 @@ def test_evaluation_is_total_over_headers(value: str) -> None:
     st.datetimes(min_value=datetime.datetime(1, 1, 1), max_value=datetime.datetime(9999, 12, 31))
 )
 def test_timestamps_agree_with_the_standard_library(moment: datetime.datetime) -> None:
-    """The day count is right over four digits of years."""
+    """Timestamps match the standard library's for the years 1 to 9999."""
     aware = moment.replace(microsecond=moment.microsecond // 1000 * 1000, tzinfo=datetime.UTC)
     epoch = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
     assert timestamp_ms(aware.isoformat()) == (aware - epoch) // datetime.timedelta(milliseconds=1)

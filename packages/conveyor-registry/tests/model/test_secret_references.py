@@ -26,13 +26,13 @@ PASSWORD = Reference("env", "PGPASSWORD")
     ],
 )
 def test_a_value_has_texts_and_references(value: str, parts: list[str | Reference]) -> None:
-    """What names nothing is a text, as it always was."""
+    """A value splits into literals and references; anything that is no reference is literal."""
     assert split(value) == parts
 
 
 @given(st.lists(st.text("${}env:file").filter(bool) | st.just(PASSWORD), max_size=5))
 def test_texts_and_references_come_back(parts: list[str | Reference]) -> None:
-    """Whatever a text says, it does not become a reference."""
+    """Joining and splitting never turns literal text into a reference."""
     told = [part for part in split(join(parts)) if part != ""]
     assert "".join(map(repr, told)).count("Reference") == parts.count(PASSWORD)
     assert "".join(map(str, told)) == "".join(map(str, parts))
@@ -60,7 +60,7 @@ def test_texts_and_references_come_back(parts: list[str | Reference]) -> None:
     ],
 )
 def test_what_no_service_is_given(value: str, reason: str) -> None:
-    """Such a reference is refused with its place, and is nothing but a text to a sidecar."""
+    """An invalid reference is rejected with its location, and a sidecar treats it as literal."""
     (problem,) = check_config({"password": value}, ("spec", "config"))
     assert problem.severity is Severity.ERROR
     assert problem.where == "spec.config.password"
@@ -73,7 +73,7 @@ def test_what_no_service_is_given(value: str, reason: str) -> None:
     "key", ["password", "PGPASSWORD", "db_password", "apiToken", "client-secret", "api.key"]
 )
 def test_a_plain_secret_is_worth_a_word(key: str) -> None:
-    """It warns, and does not repeat the secret."""
+    """A plaintext secret causes a warning that does not repeat the secret."""
     (problem,) = check_config({key: "hunter2"}, ("spec", "config"))
     assert problem.severity is Severity.WARNING
     assert "${env:NAME}" in problem.message
@@ -93,11 +93,11 @@ def test_a_plain_secret_is_worth_a_word(key: str) -> None:
     ],
 )
 def test_what_is_no_plain_secret(key: str, value: str) -> None:
-    """No word about what is in order."""
+    """References and values that are not secrets cause no warning."""
     assert check_config({key: value}, ("spec", "config")) == []
 
 
 def test_an_address_with_a_password_is_a_plain_secret() -> None:
-    """Whatever its key is called."""
+    """A URL that contains a password causes a warning under any key."""
     (problem,) = check_config({"url": "postgres://app:hunter2@db/x"}, ("spec", "config"))
     assert "hunter2" not in str(problem)

@@ -19,7 +19,7 @@ def document(kind: str, **spec: Any) -> ServiceDocument:
 
 
 def test_the_manuals_example_is_read() -> None:
-    """Every key of a service document arrives, with defaults where the manual has them."""
+    """Every key of a service document is parsed, and the document survives a round trip."""
     found = document(
         "Transform",
         match={"port": "50053", "grpcService": "acme.Enricher", "labels": {}},
@@ -50,7 +50,7 @@ def test_a_spec_may_be_absent() -> None:
 
 
 def test_declarations_become_an_offer() -> None:
-    """What a document declares counts like what a service describes."""
+    """A document's declarations yield the same traits as a service's own description."""
     declares = {"stableOffsets": "true", "bounded": "true", "partitions": ["1", "2"]}
     assert document("Source", declares=declares).offer() == ServiceTraits(
         kind=ServiceKind.SOURCE,
@@ -99,7 +99,7 @@ def test_a_mistake_is_refused(kind: str, spec: dict[str, Any], problem: str) -> 
     ],
 )
 def test_the_way_to_an_endpoint(spec: dict[str, Any], said: list[tuple[bool, str, str]]) -> None:
-    """In the clear it is applied, with a warning; a token never crosses a network so."""
+    """A remote plaintext endpoint causes a warning, and sending it a token is an error."""
     problems = check_configs(ServiceDocument.parse(document("Sink", **spec).canonical()))
     for problem, (is_error, key, words) in zip(problems, said, strict=True):
         assert (problem.severity == "error", problem.path) == (is_error, ("spec", key))

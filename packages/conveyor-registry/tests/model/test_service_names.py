@@ -1,4 +1,4 @@
-"""What is suggested where a service is missing, and what that costs."""
+"""Suggestions for a missing service, and their cost."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ SINK, SOURCE = ServiceKind.SINK, ServiceKind.SOURCE
 
 
 def test_what_the_author_may_have_meant() -> None:
-    """A service of another kind, one elsewhere, or a similar name of the same kind."""
+    """Suggestions cover another kind, another namespace, and a similar name of the same kind."""
     names = ServiceNames(
         [("default", SINK, "orders"), ("default", SOURCE, "flights"), ("other", SOURCE, "orders")]
     )
@@ -24,7 +24,7 @@ def test_what_the_author_may_have_meant() -> None:
 
 
 def test_what_is_only_documented_elsewhere_is_not_called_registered() -> None:
-    """It is a name that an author may have meant, and no more."""
+    """A service that only has a document can be suggested, but is not reported as registered."""
     said = {"apiVersion": "conveyor/v1", "kind": "Sink", "spec": {}}
     document = ServiceDocument.of({**said, "metadata": {"name": "orders", "namespace": "other"}})
     names = ServiceNames(documents=[document])
@@ -33,7 +33,7 @@ def test_what_is_only_documented_elsewhere_is_not_called_registered() -> None:
 
 
 def test_thousands_of_pipelines_cost_few_searches(monkeypatch: pytest.MonkeyPatch) -> None:
-    """One for each name, and no more than a bound."""
+    """Each name is searched for once, and the number of searches is bounded."""
     searched: list[str] = []
 
     def nearest(name: str, known: set[str]) -> None:

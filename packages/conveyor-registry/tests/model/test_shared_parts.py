@@ -1,4 +1,4 @@
-"""Equal parts of documents are one object, and nothing else is taken for them."""
+"""Equal parts of documents share one object, and unequal parts never do."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def pipeline(name, *stages):
 
 
 def test_pipelines_share_equal_stages_and_edges():
-    """Also when one was read from its canonical bytes."""
+    """Equal stages and edges are shared, also between pipelines parsed from canonical bytes."""
     one, other = (Pipeline.parse(pipeline(name).canonical()) for name in ("one", "other"))
     assert one != other
     assert one.stages[0] is other.stages[0]
@@ -26,7 +26,7 @@ def test_pipelines_share_equal_stages_and_edges():
 
 
 def test_what_only_looks_equal_is_read_for_itself():
-    """`true` is no number of attempts, though Python takes it for 1."""
+    """`true` is not a valid number of attempts, although it equals 1 in Python."""
     step = {"id": "a", "transform": "a"}
     assert pipeline("p", {**step, "retry": {"attempts": 1}}).stages[1].retry.attempts == 1
     with pytest.raises(DocumentRefused, match="whole number"):
@@ -34,14 +34,14 @@ def test_what_only_looks_equal_is_read_for_itself():
 
 
 def test_names_of_fields_are_no_keys():
-    """Though Python may use them, and has done so before."""
+    """Python field names are not valid document keys, even after Python code has used them."""
     assert Stage(id="a", transform="a", retry={"backoff_ms": 7}).retry.backoff_ms == 7
     with pytest.raises(DocumentRefused):
         pipeline("p", {"id": "a", "transform": "a", "retry": {"backoff_ms": 7}})
 
 
 def test_no_more_than_a_bounded_number_is_kept():
-    """Whoever has a part keeps it; it is read anew for the next."""
+    """An evicted part stays valid for its holder, and is parsed again for the next document."""
     forget_parts()
     first = pipeline("p", {"id": "a", "transform": "a"}).stages[1]
     for number in range(PARTS_MAX):

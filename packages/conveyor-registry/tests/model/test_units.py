@@ -29,14 +29,14 @@ def test_sizes_are_read(text: str, count: int) -> None:
     "text", ["30", "", "s", "-1s", "1 s", "1e3s", "30sec", "1.0005s", "٣s", "1__0s"]
 )
 def test_what_is_no_duration_is_refused(text: str) -> None:
-    """Nothing is guessed: a missing, unknown or too fine unit is an error with an example."""
+    """A missing, unknown or too fine unit is rejected with a helpful message."""
     with pytest.raises(ValueError, match=r"30s|whole"):
         parse_duration_ms(text)
 
 
 @pytest.mark.parametrize("text", ["256", "256KB", "256kib", "0.3B", "1TiB"])
 def test_what_is_no_size_is_refused(text: str) -> None:
-    """Decimal units are refused rather than taken for binary ones."""
+    """Decimal units are rejected instead of being read as binary ones."""
     with pytest.raises(ValueError, match=r"256KiB|whole"):
         parse_bytes(text)
 

@@ -41,7 +41,7 @@ def test_a_good_pipeline_has_no_problems(pipeline: Pipeline) -> None:
 
 
 def test_fan_out_and_fan_in_are_valid(flights: dict[str, Any]) -> None:
-    """Two sources into one transform into two sinks."""
+    """Two sources may feed one transform, which may feed two sinks."""
     stages = {"s": "source", "t": "source", "m": "transform", "x": "sink", "y": "sink"}
     assert shaped(flights, stages, ["s>m", "t>m", "m>x", "m>y"]) == []
 
@@ -89,12 +89,12 @@ def test_fan_out_and_fan_in_are_valid(flights: dict[str, Any]) -> None:
 def test_a_wrong_shape_is_refused(
     flights: dict[str, Any], stages: dict[str, str], edges: list[str], problem: str
 ) -> None:
-    """Everything that would strand records or loop them is named with the stage."""
+    """A topology that would strand or loop records is rejected, with the stage's name."""
     assert problem in texts(shaped(flights, stages, edges))
 
 
 def test_ids_are_unique(flights: dict[str, Any]) -> None:
-    """A repeated id is refused at its second place."""
+    """A duplicate ID is reported at its second occurrence."""
     flights["spec"]["stages"][4]["id"] = "enrich"
     del flights["spec"]["edges"]
     assert "spec.stages[4].id: the id 'enrich' is already used by stages[2]" in texts(
@@ -103,7 +103,7 @@ def test_ids_are_unique(flights: dict[str, Any]) -> None:
 
 
 def test_a_predicate_is_checked_with_its_caret(flights: dict[str, Any]) -> None:
-    """The problem carries the two lines that show the place."""
+    """A problem in a condition shows the text with a caret under the error."""
     flights["spec"]["edges"][3]["when"] = 'typ == "flight"'
     (problem,) = check(Pipeline.of(flights))
     assert problem.where == "spec.edges[3].when"
@@ -122,7 +122,7 @@ def test_a_predicate_is_checked_with_its_caret(flights: dict[str, Any]) -> None:
 def test_what_an_edge_does_when_slow(
     flights: dict[str, Any], edge: dict[str, Any], severity: Severity, problem: str
 ) -> None:
-    """Loss needs consent; options that do nothing are pointed out."""
+    """Dropping records requires `allowLoss`, and options without effect cause a warning."""
     flights["spec"]["edges"][0] |= edge
     *_, found = check(Pipeline.of(flights))
     assert found.severity is severity
@@ -131,13 +131,13 @@ def test_what_an_edge_does_when_slow(
 
 @pytest.mark.parametrize("slow", ["block", "spill", "dead-letter", "drop"])
 def test_every_way_to_be_slow_is_carried_out(flights: dict[str, Any], slow: str) -> None:
-    """Loss alone needs consent."""
+    """Every `slow` policy is accepted; only `drop` requires `allowLoss`."""
     flights["spec"]["edges"][0] |= {"slow": slow, "allowLoss": str(slow == "drop").lower()}
     assert not check(Pipeline.of(flights))
 
 
 def test_an_order_that_would_not_be_kept_is_refused(flights: dict[str, Any]) -> None:
-    """A weaker order than asked for would be a broken promise."""
+    """An ordered edge is rejected if an upstream edge does not preserve the order."""
     first, second = flights["spec"]["edges"][:2]
     second["order"] = "partition"
     (problem,) = check(Pipeline.of(flights))
@@ -151,7 +151,7 @@ def test_an_order_that_would_not_be_kept_is_refused(flights: dict[str, Any]) -> 
 def test_exactly_once_needs_sinks_that_remember_what_they_have_written(
     flights: dict[str, Any],
 ) -> None:
-    """To be idempotent is not enough, and the error says how to be more."""
+    """Exactly-once needs transactional sinks, and the error says how to declare one."""
     flights["spec"]["delivery"] = "exactly-once"
     pipeline = Pipeline.of(flights)
     (problem,) = validate(pipeline, OFFERS, [])
@@ -171,7 +171,7 @@ def test_state_behind_a_source_without_stable_offsets_gets_a_warning(pipeline: P
 
 
 def test_what_is_prepared_outlasts_the_longest_outage(flights: dict[str, Any]) -> None:
-    """By the shortest time of all instances. A pipeline that promises less is not asked."""
+    """The shortest prepared-transaction timeout must exceed `maxOutage` under exactly-once."""
     offers = [one._replace(transactional=one.kind is ServiceKind.SINK) for one in OFFERS]
     offers += [
         ServiceTraits(ServiceKind.SINK, "warehouse", transactional=True, prepared_timeout_ms=ms)
@@ -195,7 +195,7 @@ def test_what_is_prepared_outlasts_the_longest_outage(flights: dict[str, Any]) -
 
 
 def test_exactly_once_loses_nothing_on_purpose(flights: dict[str, Any]) -> None:
-    """Even where the author would allow it."""
+    """Exactly-once rejects `slow: drop`, even with `allowLoss`."""
     flights["spec"]["delivery"] = "exactly-once"
     flights["spec"]["edges"][0] |= {"slow": "drop", "allowLoss": "true"}
     (problem,) = check(Pipeline.of(flights))
@@ -203,7 +203,7 @@ def test_exactly_once_loses_nothing_on_purpose(flights: dict[str, Any]) -> None:
 
 
 def test_effectively_once_needs_what_it_rests_on(flights: dict[str, Any]) -> None:
-    """Stable offsets of every source and idempotence of every sink, by all instances."""
+    """Effectively-once needs stable offsets and idempotent sinks on every instance."""
     flights["spec"]["delivery"] = "effectively-once"
     pipeline = Pipeline.of(flights)
     assert validate(pipeline, OFFERS, []) == []
@@ -216,7 +216,7 @@ def test_effectively_once_needs_what_it_rests_on(flights: dict[str, Any]) -> Non
 
 
 def test_a_document_declares_for_a_service_that_cannot(flights: dict[str, Any]) -> None:
-    """Declarations count where no instance describes itself, and only there."""
+    """A document's declarations apply only if no instance describes itself."""
     flights["spec"]["delivery"] = "effectively-once"
     pipeline = Pipeline.of(flights)
     document = ServiceDocument.of(
@@ -233,7 +233,7 @@ def test_a_document_declares_for_a_service_that_cannot(flights: dict[str, Any]) 
 
 
 def test_an_unknown_service_is_a_warning_with_the_nearest(pipeline: Pipeline) -> None:
-    """Documents may come before processes: the pipeline waits, and a typing mistake shows."""
+    """An unknown service only causes a warning with a suggestion, because it may start later."""
     offers = [*OFFERS[:2], ServiceTraits(ServiceKind.TRANSFORM, "enricher"), *OFFERS[3:]]
     (problem,) = validate(pipeline, offers, [])
     assert problem.severity is Severity.WARNING
@@ -242,14 +242,14 @@ def test_an_unknown_service_is_a_warning_with_the_nearest(pipeline: Pipeline) ->
 
 
 def test_a_service_of_another_kind_is_pointed_out(pipeline: Pipeline) -> None:
-    """A sink is no transform, whatever its name."""
+    """A sink does not satisfy a transform stage of the same name, and the message says so."""
     offers = [*OFFERS[:2], ServiceTraits(ServiceKind.SINK, "enrich"), *OFFERS[3:]]
     (problem,) = validate(pipeline, offers, [])
     assert "but a Sink has that name" in problem.message
 
 
 def test_services_of_another_namespace_do_not_count(pipeline: Pipeline) -> None:
-    """Namespaces are separate worlds, and a service that is in the wrong one is pointed out."""
+    """A service in another namespace is not used, but the message mentions it."""
     offers = [offer._replace(namespace="other") for offer in OFFERS]
     problems = validate(pipeline, offers, [])
     assert len(problems) == 5
@@ -257,7 +257,7 @@ def test_services_of_another_namespace_do_not_count(pipeline: Pipeline) -> None:
 
 
 def test_paths_in_the_short_form_are_the_authors() -> None:
-    """A problem of an expanded stage points to what was written."""
+    """A problem in an expanded stage points to the key that the author wrote."""
     spec = {"source": "a", "steps": ["b", "c"], "sink": "d"}
     written = [as_written(("spec", "stages", i, "id"), spec) for i in range(4)]
     assert written == [

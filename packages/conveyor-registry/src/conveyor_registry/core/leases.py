@@ -68,7 +68,7 @@ def judge(lease: Lease) -> LeaseDecision | None:
     if lease.silent_ms >= lease.lease_ms:
         return None if lease.unhealthy else LeaseDecision(lease.id, UNHEALTHY, silence(lease))
     if lease.unhealthy and lease.spoke:
-        return LeaseDecision(lease.id, HEALTHY, "it is heard of again")
+        return LeaseDecision(lease.id, HEALTHY, "heartbeats have resumed")
     return None
 
 
@@ -76,7 +76,7 @@ def silence(lease: Lease) -> str:
     """Return the reason that is recorded for an expired lease."""
     return (
         f"{SILENCE_PREFIX}{lease.silent_ms / 1_000:.1f} s,"
-        f" its lease is {lease.lease_ms / 1_000:.1f} s"
+        f" so its lease of {lease.lease_ms / 1_000:.1f} s has expired"
     )
 
 

@@ -71,7 +71,7 @@ def why_short(
         keys = leaving[stage.id].values()
         ends = [one.obstacle for one in found if one.obstacle and one.key in keys]
         if ends:
-            short.append(f"stage {stage.id!r} moves when it has ended: {'; '.join(ends)}")
+            short.append(f"stage {stage.id!r} moves after draining: {'; '.join(ends)}")
         elif ailing:
             short.append(f"stage {stage.id!r} has no other instance: {'; '.join(ailing)}")
         elif stage.parallelism is not None and len(chosen) < stage.parallelism:

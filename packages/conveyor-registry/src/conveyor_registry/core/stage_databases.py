@@ -98,19 +98,22 @@ class StageDatabase:
             return f"stage {stage.id!r} waits for a database: {who}"
         if self._in_doubt:
             return (
-                f"stage {stage.id!r} waits, since there are several copies of its database"
-                f" {self.name}: {who}. Stop all but those with the one that it has used last"
+                f"stage {stage.id!r} waits because there are several copies of its database"
+                f" {self.name}: {who}. Stop the instances that do not have the most recently used"
+                " copy"
             )
         if self.admitted:
             return (
                 f"stage {stage.id!r} leaves out instances without its database {self.name}: {who}"
-                " (let all share one, or stop these)"
+                " (give all instances the same database, or stop these)"
             )
-        restore = "`conveyor checkpoint restore`, " if stage.kind is ServiceKind.TRANSFORM else ""
+        has_state = stage.kind is ServiceKind.TRANSFORM
+        restore = "`conveyor checkpoint restore` or " if has_state else ""
         return (
-            f"stage {stage.id!r} waits for its database {self.name}, which has what it has done so"
-            f" far: {who}. Bring it back; if it is lost, go on by {restore}`conveyor seek --to"
-            f" start` of each source, or without it by `abandonDatabase: {self.name}` in the stage"
+            f"stage {stage.id!r} waits for its database {self.name}, which holds its progress:"
+            f" {who}. Make the database available again. If it is lost, recover with {restore}"
+            "`conveyor seek --to start` on each source, or continue without it by setting"
+            f" `abandonDatabase: {self.name}` on the stage"
         )
 
     def _objection(self, one: Candidate) -> str:
@@ -119,9 +122,11 @@ class StageDatabase:
         if not said or said == self._copy:
             return ""
         if said == NOT_REACHED:
-            return "" if self._recorded and not self._copy else "has not reached its own yet"
+            return (
+                "" if self._recorded and not self._copy else "has not connected to its database yet"
+            )
         if name_of(said) == self._stage.abandon_database:
-            return f"has the abandoned {name_of(said)}"
+            return f"has the abandoned database {name_of(said)}"
         if name_of(said) != self.name:
             return f"has {name_of(said)}"
         return "has a copy of it" if (self._copy or self._in_doubt) and one.usable else ""

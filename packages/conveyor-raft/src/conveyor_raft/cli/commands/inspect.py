@@ -80,7 +80,7 @@ def _print(data: dict[str, Any]) -> None:
     if data["members"]:
         click.echo()
         print_table(
-            ["NODE", "PART", "RAFT-ADDRESS", "CLIENT-ADDRESS"],
+            ["NODE", "ROLE", "RAFT-ADDRESS", "CLIENT-ADDRESS"],
             [
                 (one["node_id"], one["part"], one["raft_address"], one["client_address"])
                 for one in data["members"]

@@ -62,7 +62,7 @@ def members(
 ) -> None:
     """Show the members of a cluster, or change the membership.
 
-    PART is voter, learner (receives the log but has no vote) or leaving. LAG is the number of
+    ROLE is voter, learner (receives the log but has no vote) or leaving. LAG is the number of
     entries that the member is behind the leader. STATE is the leader's replication mode for it:
     probe, replicate or snapshot. Without a leader, the most up-to-date node's membership is shown.
 
@@ -110,7 +110,7 @@ def members(
         seen_by = {"cluster_id": newest.cluster_id, "seen_by": newest.node_id}
         print_json({**seen_by, "members": found})
         return
-    columns = "NODE PART RAFT-ADDRESS CLIENT-ADDRESS CONNECTED LAG STATE"
+    columns = "NODE ROLE RAFT-ADDRESS CLIENT-ADDRESS CONNECTED LAG STATE"
     names = ["node_id", "part", "raft_address", "client_address", "connected", "lag", "state"]
     print_table(columns.split(), [[one[name] for name in names] for one in found])
 
