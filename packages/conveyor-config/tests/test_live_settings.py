@@ -1,4 +1,4 @@
-"""Settings that change while their process runs: by file, by command, and not at all."""
+"""Changing settings at run time, through the file or by command."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def file(tmp_path: Path) -> Path:
 
 
 def value(live: LiveSettings[RouterSettings], key: str) -> tuple[str, str]:
-    """What a setting is, and where that comes from."""
+    """Return a setting's value and its source."""
     (found,) = (one for one in live.listed() if one.key == key)
     return found.value, found.source
 
@@ -36,7 +36,7 @@ async def until(condition: Callable[[], bool]) -> None:
 async def test_a_changed_file_is_taken_over(
     file: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What can change counts at once; what cannot is named; a broken file changes nothing."""
+    """Live settings apply at once, others are logged, and an invalid file is ignored."""
     monkeypatch.setattr("conveyor_config.live_settings.LOOK_S", 0.05)
     caplog.set_level(logging.INFO)
     live = LiveSettings.load(RouterSettings, file=file)
@@ -60,7 +60,7 @@ async def test_a_changed_file_is_taken_over(
 
 @pytest.mark.asyncio
 async def test_a_command_outweighs_the_file_for_a_while(file: Path) -> None:
-    """Then the file counts again, as it is by then."""
+    """When a timed override expires, the file's current value applies."""
     now_s = 100.0
     live = LiveSettings.load(RouterSettings, file=file)
     live._now = lambda: now_s
@@ -85,7 +85,7 @@ async def test_a_command_outweighs_the_file_for_a_while(file: Path) -> None:
 
 
 def test_an_empty_value_puts_back_what_the_file_says(file: Path) -> None:
-    """Whatever was said by command."""
+    """An empty value removes the override, so the file's value applies again."""
     live = LiveSettings.load(RouterSettings, file=file)
     live.change({"backup.keep": "9"})
     assert live.present.backup.keep == 9
@@ -105,7 +105,7 @@ def test_an_empty_value_puts_back_what_the_file_says(file: Path) -> None:
     ],
 )
 def test_what_is_wrong_changes_nothing(file: Path, key: str, text: str, problem: str) -> None:
-    """Not even what is right beside it."""
+    """One invalid value rejects the whole change, including its valid values."""
     live = LiveSettings.load(RouterSettings, file=file)
     with pytest.raises(SettingsRefused) as refused:
         live.change({"log.format": "text", key: text})
@@ -114,7 +114,7 @@ def test_what_is_wrong_changes_nothing(file: Path, key: str, text: str, problem:
 
 
 def test_each_live_setting_says_what_it_may_be() -> None:
-    """By the marks of the models alone."""
+    """Every live setting gets its allowed values and description from the model."""
     for settings in (RouterSettings(node_id=1), SidecarSettings()):
         listed = {one.key: one for one in LiveSettings(settings).listed()}
         assert listed.keys() == live_keys(type(settings)).keys()

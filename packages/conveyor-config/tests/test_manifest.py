@@ -58,7 +58,7 @@ def refused(tmp_path: Path, **texts: str) -> list[str]:
 
 
 def test_files_and_documents_keep_their_order(tmp_path: Path) -> None:
-    """Several files, several documents each, one result."""
+    """Documents from several files are loaded in order."""
     found = loaded(tmp_path, a=f"{LONG}---\n{SINK}", b=SHORT)
     assert [str(document.key) for document in found.documents] == [
         "Pipeline default/flights",
@@ -71,13 +71,13 @@ def test_files_and_documents_keep_their_order(tmp_path: Path) -> None:
 
 
 def test_values_are_what_their_author_means(tmp_path: Path) -> None:
-    """Norway, half past twelve and a thousand with an underscore arrive as they were written."""
+    """`NO`, `12:30` and `1_000` remain strings."""
     (sink,) = loaded(tmp_path, a=SINK).services
     assert sink.spec.config == {"country": "NO", "opens": "12:30", "rows": "1_000"}
 
 
 def test_a_folder_is_read_by_name_without_its_subfolders(tmp_path: Path) -> None:
-    """Only manifests of the folder itself; other files are not touched."""
+    """Only the manifests directly in a directory are read, in name order."""
     (tmp_path / "b.yaml").write_text(SHORT)
     (tmp_path / "a.yml").write_text(LONG)
     (tmp_path / "notes.txt").write_text("{")
@@ -87,7 +87,7 @@ def test_a_folder_is_read_by_name_without_its_subfolders(tmp_path: Path) -> None
 
 
 def test_stdin_is_a_dash(monkeypatch: Any) -> None:
-    """``-`` reads what is piped in, and places say so."""
+    """`-` reads standard input, and locations say `<stdin>`."""
 
     class Piped:
         buffer = io.BytesIO(SHORT.encode())
@@ -98,7 +98,7 @@ def test_stdin_is_a_dash(monkeypatch: Any) -> None:
 
 
 def test_json_is_read(tmp_path: Path) -> None:
-    """What ``conveyor get -o json`` prints can be applied."""
+    """The output of `conveyor get -o json` can be applied."""
     (pipeline,) = loaded(tmp_path, a=SHORT).pipelines
     path = tmp_path / "again.json"
     path.write_bytes(pipeline.canonical())
@@ -107,13 +107,13 @@ def test_json_is_read(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", ["absent.yaml", "."])
 def test_what_cannot_be_read_is_named(tmp_path: Path, name: str) -> None:
-    """An absent file and a folder without manifests are errors."""
+    """A missing file and a directory without manifests are errors."""
     with pytest.raises(FileUnreadable, match=r"No such file|contains no \.yaml"):
         load_manifests([tmp_path / name])
 
 
 def test_all_mistakes_of_all_files_come_at_once(tmp_path: Path) -> None:
-    """Each with file, line and path."""
+    """All errors in all files are reported together, each with file, line and path."""
     found = refused(
         tmp_path,
         a=LONG.replace("parallelism", "paralelism").replace("stages:", "delivry: x\n  stages:"),
@@ -137,7 +137,7 @@ def test_all_mistakes_of_all_files_come_at_once(tmp_path: Path) -> None:
 
 
 def test_the_graph_is_checked_too(tmp_path: Path) -> None:
-    """A cycle is found before anything is sent, at its edges."""
+    """A cycle is found locally, and reported at `spec.edges`."""
     edges = "  edges:\n" + "".join(
         f"    - {{from: {a}, to: {b}}}\n"
         for a, b in [("flights", "enrich"), ("enrich", "enrich"), ("enrich", "warehouse")]
@@ -148,7 +148,7 @@ def test_the_graph_is_checked_too(tmp_path: Path) -> None:
 
 
 def test_a_predicate_shows_its_caret(tmp_path: Path) -> None:
-    """The line of the edge, then the text and the caret."""
+    """An invalid condition is reported with its line, its text and a caret."""
     text = LONG.replace("    - {id: warehouse, sink: warehouse}\n", "")
     text += "    - {id: warehouse, sink: warehouse}\n  edges:\n    - {from: flights, to: enrich}\n"
     text += "    - from: enrich\n      to: warehouse\n      when: type = 'a'\n"
@@ -161,20 +161,20 @@ def test_a_predicate_shows_its_caret(tmp_path: Path) -> None:
 
 
 def test_the_same_document_twice_is_refused(tmp_path: Path) -> None:
-    """The second names the place of the first."""
+    """A duplicate document is reported with the location of the first."""
     (found,) = refused(tmp_path, a=SHORT, b=SHORT)
     assert found.startswith("b.yaml:4: metadata: Pipeline default/short is already defined at ")
     assert found.endswith("a.yaml:1")
 
 
 def test_two_stages_of_one_service_need_the_long_form(tmp_path: Path) -> None:
-    """In the short form a service can stand once, and the place is the author's."""
+    """The short form may name a service only once, and the error points to the step."""
     (found,) = refused(tmp_path, a=SHORT.replace("drop-cancelled", "enrich"))
     assert found.startswith("a.yaml:9: spec.steps[1]: the id 'enrich' is already")
 
 
 def test_warnings_do_not_refuse(tmp_path: Path) -> None:
-    """They come with the result."""
+    """Warnings are returned with the loaded manifests."""
     text = LONG + "  edges:\n    - {from: flights, to: enrich, allowLoss: true}\n"
     found = loaded(tmp_path, a=text + "    - {from: enrich, to: warehouse}\n")
     (warning,) = found.warnings
@@ -183,6 +183,6 @@ def test_warnings_do_not_refuse(tmp_path: Path) -> None:
 
 
 def test_the_clusters_findings_get_their_places(tmp_path: Path) -> None:
-    """A path of the expanded document leads to the line of the short form."""
+    """A path in the expanded document maps to its line in the short form."""
     (manifest,) = loaded(tmp_path, a=SHORT)
     assert manifest.place_of(("spec", "stages", 2, "transform")).endswith("a.yaml:9")

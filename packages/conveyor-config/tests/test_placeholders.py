@@ -36,12 +36,12 @@ def value(text: str) -> object:
     ],
 )
 def test_values_are_filled_in(written: str, read: object) -> None:
-    """Whatever a variable holds stays one value."""
+    """A variable expands to a single value, whatever characters it contains."""
     assert value(f"a: {written}") == read
 
 
 def test_all_variables_that_are_missing_are_named() -> None:
-    """With the place of the first, and the lines of the others."""
+    """The error gives the location of the first unset variable and the lines of the others."""
     with pytest.raises(
         YamlRefused, match=r"NONE is not set;.*also not set: OTHER \(line 3\)"
     ) as it:
@@ -51,7 +51,7 @@ def test_all_variables_that_are_missing_are_named() -> None:
 
 @pytest.mark.parametrize("written", ["'${a b}'", "'${secret:HOST}'", "'${}'"])
 def test_what_names_no_variable_is_refused(written: str) -> None:
-    """A mistake is not taken for a text."""
+    """A malformed reference is rejected instead of being kept as text."""
     with pytest.raises(YamlRefused, match="is not a valid variable reference; write"):
         value(f"a: {written}")
 
@@ -70,7 +70,7 @@ def test_what_names_no_variable_is_refused(written: str) -> None:
     ],
 )
 def test_references_to_secrets_stay_in_config(written: str, stored: str) -> None:
-    """The sidecar beside the service fills them in; what a variable holds becomes none."""
+    """Secret references are left for the sidecar, and a variable's value cannot create one."""
     environment = {**ENVIRONMENT, "INNER": "${env:PASSWORD}"}
     (document,) = read_yaml(f"config: {{a: {written}}}".encode(), environment=environment)
     assert document.value == {"config": {"a": stored}}
@@ -80,7 +80,7 @@ def test_references_to_secrets_stay_in_config(written: str, stored: str) -> None
 
 
 def test_references_to_secrets_are_refused_elsewhere_and_without_an_end() -> None:
-    """With the place."""
+    """A secret reference outside `config`, or an unterminated one, is rejected."""
     with pytest.raises(YamlRefused, match="only in `config`"):
         value("a: ${env:HOST}")
     with pytest.raises(YamlRefused, match="unterminated secret reference") as refused:
@@ -96,20 +96,20 @@ def test_references_stay_in_the_way_to_an_endpoint_also_when_it_is_shown() -> No
 
 
 def test_without_an_environment_nothing_is_filled_in() -> None:
-    """Settings have their variables."""
+    """Without an environment, as for settings files, placeholders are not expanded."""
     assert read_yaml(b"a: '${HOST} $$'")[0].value == {"a": "${HOST} $$"}
 
 
 @given(st.text("${}aHOST:-x"))
 def test_what_is_shown_means_the_same_when_it_is_applied(text: str) -> None:
-    """`conveyor get documents -o yaml` is a manifest."""
+    """The output of `conveyor get documents -o yaml` can be applied unchanged."""
     written = "'" + literal({"a": [text]})["a"][0] + "'"
     assert value(f"a: {written}") == text
 
 
 @given(st.text("${}env:A"))
 def test_a_config_that_is_shown_means_the_same_when_it_is_applied(text: str) -> None:
-    """References included."""
+    """A printed `config` keeps its meaning when applied, including its secret references."""
     written = literal({"config": {"a": text}})["config"]["a"]
     (document,) = read_yaml(f"config:\n  a: '{written}'".encode(), environment={})
     assert isinstance(document.value, dict)

@@ -17,7 +17,7 @@ def references(schema: Any) -> set[str]:
 
 
 def properties(kind: str) -> dict[str, dict[str, Any]]:
-    """Every key that a schema knows, as ``Stage.timeout``."""
+    """Return every key of a schema, under names such as `Stage.timeout`."""
     schema = json_schema(kind)
     models = {**schema["$defs"], kind: schema}
     return {
@@ -29,13 +29,13 @@ def properties(kind: str) -> dict[str, dict[str, Any]]:
 
 @pytest.mark.parametrize("kind", SCHEMA_KINDS)
 def test_every_kind_has_a_valid_schema(kind: str) -> None:
-    """By the rules of its dialect."""
+    """Every schema conforms to JSON Schema 2020-12."""
     Draft202012Validator.check_schema(json_schema(kind))
 
 
 @pytest.mark.parametrize("kind", SCHEMA_KINDS)
 def test_every_key_is_described(kind: str) -> None:
-    """In a sentence; durations and sizes with their range."""
+    """Every key is described in a sentence, and durations and sizes state their range."""
     found = properties(kind)
     assert [
         name for name, key in found.items() if not key.get("description", "").endswith(".")
@@ -49,7 +49,7 @@ def test_every_key_is_described(kind: str) -> None:
 
 @pytest.mark.parametrize("kind", SCHEMA_KINDS)
 def test_defaults_are_written_as_in_a_document(kind: str) -> None:
-    """Each is valid where it stands; a duration has its unit."""
+    """Every default is valid for its key, so durations have their unit."""
     definitions = json_schema(kind)["$defs"]
     wrong = {
         name: key["default"]
@@ -61,7 +61,7 @@ def test_defaults_are_written_as_in_a_document(kind: str) -> None:
 
 
 def test_defaults_are_the_models() -> None:
-    """In the words of a manifest."""
+    """The schema has the models' defaults, spelled as in a manifest."""
     found = properties("Pipeline")
     assert found["RetryPolicy.backoff"]["default"] == "100ms"
     assert found["DeadLetterPolicy.bytes"]["default"] == "1GiB"
@@ -72,7 +72,7 @@ def test_defaults_are_the_models() -> None:
 
 @pytest.mark.parametrize("kind", SCHEMA_KINDS)
 def test_every_kind_has_a_closed_schema(kind: str) -> None:
-    """It is JSON, all references lead somewhere, and unknown keys are refused everywhere."""
+    """Every schema is JSON, all its references resolve, and it rejects unknown keys."""
     schema = json.loads(json.dumps(json_schema(kind)))
     assert schema["$schema"].endswith("2020-12/schema")
     for reference in references(schema):
@@ -83,7 +83,7 @@ def test_every_kind_has_a_closed_schema(kind: str) -> None:
 
 
 def test_keys_are_the_manifests() -> None:
-    """camelCase, units as text, bounds in the words of JSON Schema."""
+    """The schema has camelCase keys, patterns for units, and standard bounds."""
     stage = json_schema("Pipeline")["$defs"]["Stage"]["properties"]
     parallelism = stage["parallelism"]["anyOf"][0]
     assert (parallelism["minimum"], parallelism["maximum"]) == (1, 1024)
@@ -93,18 +93,17 @@ def test_keys_are_the_manifests() -> None:
 
 
 def test_both_forms_of_a_pipeline_fit() -> None:
-    """Either stages, with edges if wanted, or source, steps and sink."""
+    """The schema accepts either `stages` with optional `edges`, or the short form."""
     spec = json_schema("Pipeline")["$defs"]["PipelineSpec"]
     assert {"stages", "edges", "source", "steps", "sink"} <= set(spec["properties"])
     assert [form["required"] for form in spec["oneOf"]] == [["stages"], ["source", "sink"]]
 
 
 def test_a_service_schema_is_of_its_kind() -> None:
-    """The schema of Sink takes sinks only."""
+    """The Sink schema accepts only documents of that kind."""
     assert json_schema("Sink")["properties"]["kind"]["const"] == "Sink"
 
 
 def test_an_unknown_kind_names_the_nearest() -> None:
-    """As everywhere."""
     with pytest.raises(ValueError, match="did you mean Pipeline"):
         json_schema("pipelines")

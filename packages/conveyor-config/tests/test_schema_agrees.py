@@ -1,7 +1,7 @@
-"""What the schema accepts, `conveyor apply` accepts, and what it refuses is refused.
+"""The JSON Schema accepts and rejects the same documents as `conveyor apply`.
 
-The schema sees a text as an editor does: read by the core rules of YAML 1.2, where `30` is a number
-and `true` a flag.
+The schema validates a document as an editor reads it: with the YAML 1.2 core schema, in which `30`
+is a number and `true` is a boolean.
 """
 
 import json
@@ -22,7 +22,7 @@ VALIDATORS = {kind: Draft202012Validator(json_schema(kind)) for kind in ("Manife
 
 
 class Editor(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):
-    """Reads scalars by the core schema of YAML 1.2."""
+    """A loader that resolves scalars with the YAML 1.2 core schema."""
 
     yaml_implicit_resolvers: ClassVar[dict[str, Any]] = {}
 
@@ -38,7 +38,7 @@ for tag, pattern, first in (
 
 
 class Written(str):
-    """A value as it stands in the text."""
+    """A value that is inserted into the YAML text verbatim."""
 
 
 STAGES = [
@@ -105,13 +105,13 @@ VALUES = """
 {} {a:_b} {a:_} {-:_b} Abc a.b:80 PASS retry '' 9999999999999999999 0.1234567s
 """
 UNTOLD = re.compile(r"too (large|small)|not a whole number of|cannot belong to another namespace")
-"""What the schema cannot tell: a duration or size beyond its range, and a Namespace in another."""
+"""Errors that the schema cannot express: unit ranges, and a Namespace inside another."""
 DOUBTED = "true"
-"""A name that an editor takes for a flag."""
+"""A valid name that an editor reads as a boolean."""
 
 
 def documents() -> Iterator[tuple[str, dict[str, Any]]]:
-    """Valid documents that have every key."""
+    """Yield valid documents that together use every key."""
     for kind, spec in DOCUMENTS.items():
         yield kind, {"apiVersion": "conveyor/v1", "kind": kind, "metadata": METADATA, "spec": spec}
     short = {"source": "a", "steps": ["b"], "sink": "c"}
@@ -127,7 +127,7 @@ def documents() -> Iterator[tuple[str, dict[str, Any]]]:
 
 
 def keys_of(schema: Any) -> Iterator[str]:
-    """All keys that a schema knows."""
+    """Yield all keys of a schema."""
     if isinstance(schema, dict):
         yield from schema.get("properties", ())
     for part in schema.values() if isinstance(schema, dict) else schema:
@@ -136,13 +136,13 @@ def keys_of(schema: Any) -> Iterator[str]:
 
 
 def test_every_key_is_tried() -> None:
-    """A new one has its place in the documents above."""
+    """Every key of the schema appears in the documents above."""
     tried = {path[-1] for _, document in documents() for path in places(document)}
     assert {*keys_of(json_schema("Manifest"))} <= tried
 
 
 def places(value: Any, path: tuple[str | int, ...] = ()) -> Iterator[tuple[str | int, ...]]:
-    """All paths in plain data."""
+    """Yield all paths in plain data."""
     if path:
         yield path
     keys = (
@@ -153,7 +153,7 @@ def places(value: Any, path: tuple[str | int, ...] = ()) -> Iterator[tuple[str |
 
 
 def changed(value: Any, path: tuple[Any, ...], new: Written) -> Any:
-    """Plain data with another value at a path."""
+    """Return a copy of plain data with the value at `path` replaced."""
     if not path:
         return new
     copy = dict(value) if isinstance(value, dict) else list(value)
@@ -162,7 +162,7 @@ def changed(value: Any, path: tuple[Any, ...], new: Written) -> Any:
 
 
 def flow(value: Any) -> str:
-    """Plain data as YAML in one line."""
+    """Return plain data as one line of YAML."""
     if isinstance(value, dict):
         return "{" + ", ".join(f"{key}: {flow(item)}" for key, item in value.items()) + "}"
     if isinstance(value, list):
@@ -171,7 +171,7 @@ def flow(value: Any) -> str:
 
 
 def refused(text: bytes) -> str:
-    """Why a document is refused by itself; empty if it is not."""
+    """Return why the loader rejects a document, or an empty string."""
     try:
         for one in read_yaml(text):
             document_of(one.value)
@@ -181,7 +181,7 @@ def refused(text: bytes) -> str:
 
 
 def marked(text: bytes, kind: str = "Manifest") -> str:
-    """Why an editor marks a text; empty if it does not."""
+    """Return why the schema rejects a document, or an empty string."""
     for one in yaml.load_all(text, Editor):
         for error in VALIDATORS[kind].iter_errors(one):
             return error.message
@@ -191,7 +191,7 @@ def marked(text: bytes, kind: str = "Manifest") -> str:
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "document"), [*documents()])
 def test_at_every_key(name: str, document: dict[str, Any]) -> None:
-    """Whatever stands there: units in any case, numbers without one, quotes, nothing at all."""
+    """The schema and the loader agree on every sample value at every key."""
     assert not refused(flow(document).encode())
     assert not marked(flow(document).encode())
     differences = []
@@ -200,7 +200,8 @@ def test_at_every_key(name: str, document: dict[str, Any]) -> None:
             text = flow(changed(document, path, Written(value.replace("_", " ")))).encode()
             refusal, mark = refused(text), marked(text, document["kind"])
             known = UNTOLD.search(refusal) or (value == DOUBTED and not refusal)
-            known = known or path[-1] == "when"  # conditions are read with the whole pipeline
+            # Conditions are checked only with the whole pipeline.
+            known = known or path[-1] == "when"
             if bool(refusal) != bool(mark) and not known:
                 differences.append(f"{path} {value}: {refusal[:90]!r}, schema {mark[-90:]!r}")
     assert not differences, "\n".join(differences)
@@ -221,7 +222,7 @@ SINK = "apiVersion: conveyor/v1\nkind: Sink\nmetadata: {name: journal}\nspec:\n 
     ids=["byte-order mark", "Windows line ends", "both", "two documents", "not ASCII"],
 )
 def test_texts_as_editors_save_them(text: bytes, tmp_path: Path) -> None:
-    """Both read them, and find the same mistake in them."""
+    """The schema and the loader accept each encoding, and find the same error in it."""
     file = tmp_path / "sink.yaml"
     file.write_bytes(text)
     assert load_manifests([file]).services[0].spec.timeout_ms == 30_000
@@ -268,7 +269,7 @@ def test_texts_as_editors_save_them(text: bytes, tmp_path: Path) -> None:
     ],
 )
 def test_keys_that_belong_together(spec: str, accepted: bool, tmp_path: Path) -> None:
-    """Both forms of a pipeline, the kind of a stage, consent to loss."""
+    """Both agree on rules across keys: the pipeline's form, a stage's kind and `allowLoss`."""
     text = f"{{apiVersion: conveyor/v1, kind: Pipeline, metadata: {{name: a}}, spec: {spec}}}"
     file = tmp_path / "pipeline.yaml"
     file.write_text(text)

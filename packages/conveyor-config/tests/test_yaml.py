@@ -39,7 +39,7 @@ def refusal(text: str | bytes) -> YamlRefused:
     ],
 )
 def test_scalars_stay_what_was_written(scalar: str) -> None:
-    """Nothing is guessed: Norway is no falsehood, half past twelve no 750."""
+    """Scalars are not converted: `NO` is not false, and `12:30` is not 750."""
     assert value(f"a: {scalar}") == {"a": scalar}
 
 
@@ -47,22 +47,22 @@ def test_scalars_stay_what_was_written(scalar: str) -> None:
     ("scalar", "read"), [("", None), ("~", None), ("null", None), ('""', ""), ('"null"', "null")]
 )
 def test_only_plain_emptiness_is_nothing(scalar: str, read: str | None) -> None:
-    """A quoted text is a text, whatever it says."""
+    """Only unquoted empty values, `~` and `null` are null."""
     assert value(f"a: {scalar}") == {"a": read}
 
 
 def test_json_is_read_too() -> None:
-    """JSON is a subset, with its scalars as text."""
+    """JSON is accepted, and its scalars are read as strings."""
     assert value('{"a": [1, true, null, "x"]}') == {"a": ["1", "true", None, "x"]}
 
 
 def test_a_very_long_number_is_text() -> None:
-    """A number of 5,000 digits costs nothing."""
+    """A number with 5,000 digits is read as a string, without conversion."""
     assert value("a: " + "9" * 5_000) == {"a": "9" * 5_000}
 
 
 def test_lines_are_kept() -> None:
-    """Each key and item knows its line, and what is absent the line of what is around it."""
+    """Each key and item has a line number, and a missing key gets its parent's."""
     first, second = read_yaml(b"# head\na: 1\nb:\n  - x\n  - y: 2\n---\nc: 3\n", "f.yaml")
     assert first.place_of(("a",)) == "f.yaml:2"
     assert first.place_of(("b", 1, "y")) == "f.yaml:5"
@@ -73,7 +73,7 @@ def test_lines_are_kept() -> None:
 
 @pytest.mark.parametrize("text", ["", "---\n", "# nothing\n", "---\n---\n", "--- ~\n"])
 def test_empty_documents_are_left_out(text: str) -> None:
-    """A separator too many is no mistake."""
+    """An extra document separator is not an error."""
     assert read_yaml(text.encode()) == []
 
 
@@ -106,7 +106,7 @@ def test_empty_documents_are_left_out(text: str) -> None:
     ],
 )
 def test_what_is_outside_the_subset_is_refused(text: str | bytes, line: int, reason: str) -> None:
-    """Each refusal names file, line and column, and what is not read."""
+    """Each error names the file, the line and the unsupported construct."""
     error = refusal(text)
     assert error.line == line
     assert reason in error.reason
@@ -129,7 +129,7 @@ def test_bombs_are_refused_at_once() -> None:
 
 @given(st.binary(max_size=200))
 def test_any_bytes_are_read_or_refused(data: bytes) -> None:
-    """No input raises anything but the refusal."""
+    """Arbitrary bytes raise nothing but `YamlRefused`."""
     try:
         read_yaml(data)
     except YamlRefused as error:
@@ -138,7 +138,7 @@ def test_any_bytes_are_read_or_refused(data: bytes) -> None:
 
 @given(st.text(alphabet="ab:- \n[]{},#&*!|>'\"%@`\t?", max_size=60))
 def test_any_yaml_like_text_is_read_or_refused(text: str) -> None:
-    """The same for texts made of YAML's own signs."""
+    """Arbitrary strings of YAML punctuation raise nothing but `YamlRefused`."""
     try:
         read_yaml(text.encode())
     except YamlRefused as error:
@@ -148,25 +148,25 @@ def test_any_yaml_like_text_is_read_or_refused(text: str) -> None:
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("line_end", ["\n", "\r\n", "\r"])
 def test_texts_are_read_as_people_save_them(encoding: str, line_end: str) -> None:
-    """Editors and shells choose the encoding and the line ends."""
+    """UTF-8 and UTF-16 are accepted with any line ending."""
     text = line_end.join(["a: ä", "b:", "  - 1", ""])
     assert read_yaml(text.encode(encoding))[0].value == {"a": "ä", "b": ["1"]}
 
 
 def test_joined_files_keep_their_marks() -> None:
-    """`cat *.yaml` leaves byte-order marks in the middle."""
+    """Byte-order marks that `cat *.yaml` leaves between documents are ignored."""
     documents = read_yaml("\ufeffa: 1\n---\n\ufeffa: 2\n\ufeff---\na: 3\n".encode())
     assert [one.value for one in documents] == [{"a": "1"}, {"a": "2"}, {"a": "3"}]
 
 
 def test_json_escapes_an_emoji_in_two_parts() -> None:
-    """Programs write JSON in ASCII; in YAML the same letters stay."""
+    """A surrogate pair is decoded in a JSON string, and kept literally in single quotes."""
     assert value('{"a": "\\ud83d\\ude00 \\u00e4 \\/"}') == {"a": "😀 ä /"}
     assert value("a: '\\ud83d\\ude00'") == {"a": "\\ud83d\\ude00"}
 
 
 def test_a_blank_from_a_web_page_behind_a_value_is_a_blank() -> None:
-    """It cannot be seen, and no value means it."""
+    """A trailing non-breaking space is stripped, because it is invisible and never intended."""
     assert value("a: b\u00a0\nc: d\u3000e") == {"a": "b", "c": "d\u3000e"}
 
 
@@ -188,7 +188,7 @@ def test_a_blank_from_a_web_page_behind_a_value_is_a_blank() -> None:
 def test_a_mistake_is_named_by_its_cause(
     text: str | bytes, line: int, column: int, cause: str
 ) -> None:
-    """What cannot be seen, and what needs quotes, is said with its place."""
+    """Invisible characters and missing quotes are reported with their cause and location."""
     refused = refusal(text)
     assert (refused.line, refused.column) == (line, column)
     assert cause in refused.reason

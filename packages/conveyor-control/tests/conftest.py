@@ -1,6 +1,6 @@
-"""Every backend, for tests that must hold on all: `store` is each in turn, with faults to choose.
+"""Fixtures for all backends: `store` is each one in turn, with injectable faults.
 
-The S3 server is MinIO on a loopback port, with credentials that are good for nothing else.
+The S3 server is MinIO on a loopback port, with throwaway credentials.
 """
 
 from __future__ import annotations
@@ -43,14 +43,14 @@ BACKENDS = ["memory", "directory", "obstore", "s3", "raft", "raft follower", "ra
 
 @pytest.fixture(scope="session")
 def s3_endpoint(minio: MinioServer) -> str:
-    """An S3-compatible server with the bucket `control`."""
+    """Return the endpoint of an S3-compatible server with the bucket `control`."""
     minio.make_bucket("control")
     return minio.endpoint
 
 
 @pytest_asyncio.fixture
 async def swallowing_proxy() -> AsyncIterator[SwallowingProxy]:
-    """Stands before nodes, and loses what is sent on old connections."""
+    """Yield a proxy that can silently drop the traffic of existing connections."""
     proxy = SwallowingProxy()
     yield proxy
     await proxy.close()
@@ -67,7 +67,7 @@ def _credentials() -> Iterator[None]:
 
 
 async def served(stack: AsyncExitStack, nodes: Sequence[Node]) -> RemoteStore:
-    """Serve the store of each node, and return a way to them that begins at a follower."""
+    """Serve each node's store, and return a client that tries a follower first."""
     addresses = {}
     for node in sorted(nodes, key=lambda one: one.is_leader):
         server = ClusterServer(RemoteStoreService(RaftStore(node)).add_to)
@@ -78,7 +78,7 @@ async def served(stack: AsyncExitStack, nodes: Sequence[Node]) -> RemoteStore:
 
 @pytest_asyncio.fixture(params=BACKENDS)
 async def store(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[FaultyStore]:
-    """Each backend in turn. Raft is used in the process of its leader, and from others."""
+    """Yield each backend in turn; Raft is used from its leader, a follower and a client."""
     async with AsyncExitStack() as stack:
         backend: ControlStore
         nodes: list[Node] = []

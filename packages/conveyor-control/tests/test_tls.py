@@ -158,7 +158,7 @@ def test_files_of_which_one_is_replaced_stay_unused(
 def test_files_are_reloaded_only_after_the_reload_interval(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    clock = SimpleNamespace(monotonic=lambda: 100.0)
+    clock = SimpleNamespace(monotonic=lambda: 100.0, time=tls_module.time.time)
     monkeypatch.setattr(tls_module, "time", clock)
     files = AUTHORITY.write(tmp_path, 1)
     tls = ClusterTls.from_files(files.certificate, files.key, files.ca, NAME, reload_seconds=60)

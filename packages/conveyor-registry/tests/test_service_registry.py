@@ -1,4 +1,4 @@
-"""`ServiceRegistry` beyond its samples: refusals, idempotence, followers."""
+"""`ServiceRegistry` beyond the samples: rejections, idempotence and followers."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ async def register(registry, service_id="s1", **more):
 
 
 async def test_the_lease_is_thirty_seconds_unless_told(registry):
-    """Bounds: one second to one hour."""
+    """The lease defaults to 30 seconds, and must be between one second and one hour."""
     assert await register(registry) == timedelta(seconds=30)
     assert await register(registry, lease=timedelta(seconds=1)) == timedelta(seconds=1)
     for wrong in (0.5, 3_601):
@@ -47,7 +47,7 @@ async def test_the_lease_is_thirty_seconds_unless_told(registry):
 
 
 async def test_what_breaks_a_bound_is_named(registry, world):
-    """And nothing is proposed."""
+    """An invalid field is named in the error, and nothing is proposed."""
     for more, field in (
         ({"service_id": "a b"}, "service_id"),
         ({"labels": {"k": "v" * 257}}, "labels.k"),
@@ -59,7 +59,7 @@ async def test_what_breaks_a_bound_is_named(registry, world):
 
 
 async def test_a_heartbeat_costs_no_entry(registry, world):
-    """Only a change of health is recorded."""
+    """A heartbeat adds a log entry only if it changes the service's health."""
     await register(registry)
     before = world.raft.proposals
     assert await registry.heartbeat("s1") == timedelta(seconds=30)
@@ -72,14 +72,14 @@ async def test_a_heartbeat_costs_no_entry(registry, world):
 
 
 async def test_an_unknown_service_is_told_to_register(registry):
-    """With the nearest name, in case it is a slip."""
+    """A heartbeat for an unknown service fails and suggests the nearest ID."""
     await register(registry, "service-1")
     with pytest.raises(NotRegistered, match="did you mean 'service-1'"):
         await registry.heartbeat("service-2")
 
 
 async def test_silence_is_recorded_then_ends_the_registration(registry, clock):
-    """Unhealthy after one lease, removed after two more."""
+    """A silent service is unhealthy after one lease, and removed after two more."""
     await register(registry)
     clock.now = 30_000
     assert await registry.cleanup_expired() == []
@@ -92,7 +92,7 @@ async def test_silence_is_recorded_then_ends_the_registration(registry, clock):
 
 
 async def test_a_heartbeat_makes_it_healthy_again(registry, clock):
-    """At once, by the heartbeat itself."""
+    """A heartbeat restores the health of an expired service immediately."""
     await register(registry)
     clock.now = 30_000
     await registry.cleanup_expired()
@@ -101,7 +101,7 @@ async def test_a_heartbeat_makes_it_healthy_again(registry, clock):
 
 
 async def test_queries_filter_and_sort(registry, world):
-    """By name, kind, labels, health, namespace; on the agreed state of sidecars as well."""
+    """Queries filter by kind, labels and namespace, and include the services of sidecars."""
     await register(registry, "s2", labels={"zone": "a", "tier": "1"})
     await register(registry, "s1", labels={"zone": "a"})
     world.sidecar("pod", "sink:out")
@@ -117,7 +117,7 @@ async def test_queries_filter_and_sort(registry, world):
 
 
 async def test_deregistering_tells_whether_it_was_there(registry, world):
-    """And leaves a sidecar's services to the sidecar."""
+    """`deregister` returns whether the service existed, and rejects a sidecar's service."""
     await register(registry)
     assert await registry.deregister("s1")
     assert not await registry.deregister("s1")
@@ -127,7 +127,7 @@ async def test_deregistering_tells_whether_it_was_there(registry, world):
 
 
 async def test_a_follower_refuses_writes_and_answers_queries(registry, world):
-    """And a node that leads again begins with a full lease for everybody."""
+    """A follower serves only queries, and resumes lease tracking when it leads again."""
     await register(registry)
     world.raft.is_leader = False
     for call in (register(registry), registry.heartbeat("s1"), registry.cleanup_expired()):
@@ -177,7 +177,7 @@ async def test_a_follower_rejects_the_heartbeat_of_a_member(world):
 
 
 async def test_a_reelected_leader_grants_full_leases(world, registry, clock):
-    """Even if the registry was not called while another node received the heartbeats."""
+    """A reelected leader grants full leases, even if it got no call while it was a follower."""
     world.raft.term = 1
     groups = GroupCoordinator(world.raft)
     await register(registry)

@@ -1,4 +1,4 @@
-"""Watching: nothing is missed, or the watcher is told so."""
+"""A watcher either receives every change or gets an error."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ C = RouterCommand
 
 
 async def test_changes_come_in_order_and_once(world):
-    """What was before is not told; what comes is, by revision."""
+    """A watcher receives only the changes after its starting revision, in order."""
     world.sidecar("a", "source:src")
     watch = StateWatch(world.raft)
     async with aclosing(watch.changes(world.state.revision)) as changes:
@@ -38,7 +38,7 @@ async def test_changes_come_in_order_and_once(world):
 
 
 async def test_tables_are_chosen_and_the_revision_moves_anyway(world):
-    """A watcher of pipelines learns that it is up to date."""
+    """A change to an unwatched table still advances the watcher's revision."""
     watch = StateWatch(world.raft)
     async with aclosing(watch.changes(0, {Table.PIPELINES})) as changes:
         world.sidecar("a")
@@ -46,7 +46,7 @@ async def test_tables_are_chosen_and_the_revision_moves_anyway(world):
 
 
 async def test_who_is_too_far_behind_lists_again(world):
-    """A restored snapshot has no past; the watcher is told instead of missing something."""
+    """A snapshot has no history, so a watcher from an earlier revision gets `WatchOverflow`."""
     world.sidecar("a")
     world.raft.machine.restore(world.raft.machine.snapshot())
     async with aclosing(StateWatch(world.raft).changes(0)) as changes:
@@ -55,7 +55,7 @@ async def test_who_is_too_far_behind_lists_again(world):
 
 
 async def test_watchers_are_bounded_and_end_with_the_node(world):
-    """One too many is refused; the others end when the node stops."""
+    """A watcher beyond the limit is rejected, and the others end when the node stops."""
     watch = StateWatch(world.raft, watchers_max=1)
     async with aclosing(watch.changes(0)) as changes:
         waiting = asyncio.ensure_future(anext(changes, None))

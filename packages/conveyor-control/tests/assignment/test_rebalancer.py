@@ -1,4 +1,4 @@
-"""Nodes that come, leave and restart: whole, on every store."""
+"""End-to-end rebalancing as nodes join, leave and restart, on every store."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ VNODES = 8
 
 
 class Node:
-    """An application that writes down what it is told."""
+    """An application that records the callbacks it receives."""
 
     def __init__(self, cluster: Cluster, number: int) -> None:
         self.node_id = NodeId(number)
@@ -61,7 +61,7 @@ class Node:
     async def pause(self, vnodes: Collection[int]) -> None:
         self.told.append("pause")
         for vnode in vnodes:
-            self.state[vnode] += 1  # what was under way is finished
+            self.state[vnode] += 1  # Work in flight completes.
 
     async def release(self, vnodes: Collection[int]) -> None:
         self.told.append("release")
@@ -102,7 +102,7 @@ class Cluster:
         await asyncio.gather(*self._tasks.pop(node_id), return_exceptions=True)
 
     async def shares(self, *expected: int) -> list[frozenset[int]]:
-        """Wait until the nodes serve so many vnodes each, and return which."""
+        """Wait until each node serves the expected number of vnodes, and return them."""
         nodes = list(self.nodes.values())
         for node, share in zip(nodes, expected, strict=True):
             await node.ownership.served.wait_for(lambda s, n=share: len(s.vnodes) == n, 20)  # type: ignore[misc]
@@ -121,7 +121,7 @@ async def test_a_newcomer_goes_on_where_the_others_have_paused(store: FaultyStor
 
 
 async def test_a_leaving_node_goes_when_others_have_what_it_had(store: FaultyStore) -> None:
-    """Also if it leads when it begins to leave."""
+    """A draining node is released after its vnodes have moved, even if it was the leader."""
     async with Cluster(store) as cluster:
         cluster.start(1, 2)
         await cluster.shares(4, 4)
@@ -173,7 +173,7 @@ async def test_a_failed_checkpoint_cancels_and_inputs_go_on() -> None:
     async with Cluster(MemoryStore()) as cluster:
         cluster.start(1)
         await cluster.shares(8)
-        del cluster.nodes[NodeId(1)].state[0]  # the checkpoint does not find it
+        del cluster.nodes[NodeId(1)].state[0]  # This makes the checkpoint fail.
         cluster.start(2)
         told = cluster.nodes[NodeId(1)].told
         async with asyncio.timeout(20):
@@ -199,7 +199,7 @@ async def test_a_leader_whose_time_is_over_writes_nothing() -> None:
 
 
 async def test_a_node_that_slept_through_another_s_ownership_begins_anew() -> None:
-    """It finds its vnodes where it left them, but somebody else had them meanwhile."""
+    """A node reloads a vnode's state if another node owned it in a version that it missed."""
     cluster = Cluster(MemoryStore())
     node, snapshots = Node(cluster, 1), AssignmentSnapshotStore(cluster.store)
     one = AssignmentSnapshot.empty().next({0: NodeId(1), 1: NodeId(1)})
@@ -216,7 +216,7 @@ async def test_a_node_that_slept_through_another_s_ownership_begins_anew() -> No
 
 
 async def test_a_node_that_restarts_while_it_hands_over_still_does() -> None:
-    """Nobody waits for its last life; what it is to lose takes no input in the new one."""
+    """A restarted node acknowledges the drain, and does not serve the vnode that it will lose."""
     cluster = Cluster(MemoryStore())
     snapshots = AssignmentSnapshotStore(cluster.store)
     one = AssignmentSnapshot.empty().next({0: NodeId(1), 1: NodeId(1)})

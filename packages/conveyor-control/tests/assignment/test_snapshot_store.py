@@ -1,4 +1,4 @@
-"""The versions of the assignment: one winner each, none twice, none from a leader of yesterday."""
+"""Assignment versions: each has one winner, none is reused, and stale leaders are fenced."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ A, B, C = NodeId(1), NodeId(2), NodeId(2**63 + 5)
 
 
 class Cluster:
-    """A store that fails on request, and as many nodes that look at it as a test wants."""
+    """A store with injectable faults, shared by any number of nodes."""
 
     def __init__(self, store: FaultyStore | None = None) -> None:
         self.clock = ManualClock()
@@ -64,7 +64,7 @@ async def test_a_snapshot_comes_back_as_it_was_written(store: FaultyStore) -> No
 
 
 async def test_after_a_fence_nothing_of_an_earlier_leader_comes(store: FaultyStore) -> None:
-    """And what is on its way between two nodes stays so."""
+    """A fence rejects the earlier leader's writes, and preserves a handover in progress."""
     cluster = Cluster(store)
     old, new = cluster.node(), cluster.node()
     assert await new.fence(2) is None
@@ -88,7 +88,7 @@ async def test_after_a_fence_nothing_of_an_earlier_leader_comes(store: FaultySto
 
 
 async def test_a_draining_snapshot_says_who_owns_what_until_it_is_committed() -> None:
-    """Also if its writer knows nothing but the owners to be."""
+    """A draining snapshot has the current owners, even if its writer gave only the new ones."""
     cluster = Cluster()
     await cluster.node().save_if_absent(AssignmentSnapshot(1, {0: A, 1: B}))
     await cluster.node().save_if_version(AssignmentSnapshot(2, {0: B, 1: B}, draining=True), 1)
@@ -113,7 +113,7 @@ async def test_of_many_first_proposals_one_is_adopted_by_all(store: FaultyStore)
 async def test_of_two_rotations_one_wins_and_the_other_is_shown_it(
     same: bool, store: FaultyStore
 ) -> None:
-    """Also if both want the same: each writer knows its own."""
+    """One of two concurrent rotations wins, even if both propose the same assignment."""
     cluster = Cluster(store)
     one = await cluster.rotate(1)
     cluster.store.answers_lost = 2
@@ -134,7 +134,7 @@ async def test_the_next_version_is_one_more() -> None:
 async def test_a_leader_that_slept_through_rotations_is_never_told_that_it_rotated(
     store: FaultyStore,
 ) -> None:
-    """The number that it wants is free again."""
+    """A stale leader gets a conflict, even if its version number was pruned and is free again."""
     cluster = Cluster(store)
     asleep = cluster.node()
     await cluster.rotate(3)
@@ -248,7 +248,7 @@ BAD = {
 
 @pytest.mark.parametrize("bad", BAD)
 async def test_a_damaged_version_is_named_and_can_be_replaced(bad: str) -> None:
-    """It is never taken for an empty assignment, and no number becomes two things."""
+    """A damaged version is not read as empty, and its replacement gets a new number."""
     damage, reason = BAD[bad]
     cluster = Cluster()
     one = await cluster.rotate(1)

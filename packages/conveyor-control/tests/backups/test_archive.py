@@ -1,4 +1,4 @@
-"""Versions of a file: whole or not there, and never the past before the present."""
+"""Archived versions of a file are atomic, and a stale leader cannot add one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What was applied outlives the cluster, up to the last change, and no older truth replaces it."""
+"""Applied documents outlive the cluster, and a stale leader cannot overwrite them."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from conveyor_raft.router import (
 
 
 class Cluster:
-    """The state of one cluster, as its entries lead to it."""
+    """The state of one cluster, built by applying commands."""
 
     def __init__(self) -> None:
         self.machine = RouterStateMachine()
@@ -141,7 +141,7 @@ def drop(cluster: Cluster, name: str) -> None:
 async def test_a_backup_is_brought_up_to_the_last_change(
     cluster: Cluster, store: FaultyStore, tmp_path: Path
 ) -> None:
-    """Positions stay where they were saved, but never serve another pipeline of the same name."""
+    """Saved positions are kept, except for a pipeline that was recreated under the same name."""
     catalog = DocumentCatalog(store)
     await catalog.save(cluster.state, cluster.index)
     backup = cluster.backup(tmp_path / "old.backup")
@@ -211,7 +211,7 @@ async def test_a_sidecar_that_came_later_is_left_to_the_planner(
 
 @pytest.mark.asyncio
 async def test_an_older_truth_is_refused(cluster: Cluster, store: FaultyStore) -> None:
-    """Also if it differs in nothing, and if the newer leader has changed nothing."""
+    """A stale token is rejected, even if the newer leader saved no changes."""
     old, new = DocumentCatalog(store), DocumentCatalog(store)
     await old.save(cluster.state, 100)
     await new.save(cluster.state, 200)

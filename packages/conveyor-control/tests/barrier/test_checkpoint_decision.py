@@ -1,4 +1,4 @@
-"""One outcome for each epoch, whoever asks, fails, sleeps or comes back late."""
+"""Each epoch has exactly one outcome, despite races, failures and delays."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class World:
         self.store = FaultyStore(MemoryStore())
 
     def look(self) -> CheckpointDecisionStore:
-        """Another process that looks at the same decisions."""
+        """Return a new client of the same decisions, as another process would have."""
         return CheckpointDecisionStore(self.store, clock=self.clock, timeout=0)
 
     async def put_away(self, before: int) -> int:
@@ -187,7 +187,7 @@ async def test_decisions_stay_until_all_have_acknowledged_them() -> None:
     for epoch in range(50):
         await world.look().decide(commit(epoch, ANN, BEN) if epoch % 5 else abort(epoch))
     await world.look().acknowledge(ANN, 49)
-    assert await world.put_away(50) == 1  # epoch 0, of which nobody has to know
+    assert await world.put_away(50) == 1  # Epoch 0 has no participants to wait for.
     await world.look().acknowledge(BEN, 20)
     await world.look().acknowledge(BEN, 10)
     assert await world.put_away(50) == 20
@@ -201,7 +201,7 @@ async def test_decisions_stay_until_all_have_acknowledged_them() -> None:
 
 @pytest.mark.asyncio
 async def test_a_cell_that_is_free_again_decides_nothing() -> None:
-    """A leader that was frozen for an hour commits what was put away as aborted meanwhile."""
+    """A leader that was frozen for an hour cannot commit an epoch that was aborted and pruned."""
     world = World()
     await world.look().decide(abort(3))
     frozen = world.look()
@@ -241,7 +241,7 @@ async def test_a_list_that_is_behind_loses_no_commit() -> None:
 
 
 def test_many_decisions_are_put_away_in_few_round_trips() -> None:
-    """A leader waits for it, and the answers of an object store take their time."""
+    """Pruning needs few round trips, because the leader waits for it and object stores are slow."""
 
     class DistantStore(MemoryStore):
         async def read(self, key: str) -> bytes | None:

@@ -1,4 +1,4 @@
-"""Barriers between nodes: over slots alone, and over real calls on this machine."""
+"""Barriers between nodes, over key-value slots and over gRPC on loopback."""
 
 from __future__ import annotations
 
@@ -42,11 +42,11 @@ def said(epoch: int, phase: Phase = Phase.Prepare, term: int = 0) -> BarrierAnno
     return BarrierAnnouncement(epoch, 42, phase, term=term)
 
 
-# ---------------------------------------------------------------------- slots alone
+# slots only
 
 
 class Slots:
-    """Nodes that share a store, and nothing else."""
+    """Nodes that share only a store."""
 
     def __init__(self) -> None:
         self.store = FaultyStore(MemoryStore())
@@ -136,11 +136,11 @@ async def test_of_a_call_and_a_slot_the_newer_one_counts() -> None:
         assert await follower.observe(ANN) == newest
 
 
-# ---------------------------------------------------------------------- calls
+# gRPC
 
 
 class Node:
-    """A node with a server on this machine, which answers a Prepare as `capture` says."""
+    """A node with a loopback server that responds to a Prepare with the result of `capture`."""
 
     def __init__(self, cluster: Cluster, node: NodeId) -> None:
         self.kv = RaftKv(cluster.store, node)
@@ -165,7 +165,7 @@ class Node:
 
 
 class Cluster:
-    """Three nodes; `DAN` is one that they know and that has no server."""
+    """Three nodes. Tests may add `DAN`, a member without a server."""
 
     def __init__(self) -> None:
         self.store = FaultyStore(MemoryStore())
@@ -268,7 +268,7 @@ async def test_who_leaves_ends_the_round_at_once() -> None:
 
 
 async def test_the_same_prepare_is_captured_once_and_answered_alike() -> None:
-    """Asked twice at once, and again after the first answer was lost."""
+    """Concurrent and repeated Prepare calls cause one capture and get the same response."""
     async with running() as cluster:
         channels = PeerChannels()
         link = GrpcBarrierLink(ANN, cluster.nodes[ANN].kv, channels)
@@ -305,7 +305,7 @@ async def test_an_impostor_is_refused_and_the_round_goes_on() -> None:
 
 
 async def test_a_node_speaks_for_itself_only() -> None:
-    """Each has a certificate; that of node 3 does not let it speak as the leader, node 1."""
+    """The certificate of node 3 does not allow it to announce as the leader, node 1."""
     authority, kv = Authority(), InMemoryKv(BEN)
 
     def identity(node: NodeId) -> ClusterTls:

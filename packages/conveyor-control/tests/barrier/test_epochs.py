@@ -1,4 +1,4 @@
-"""Numbers for epochs: never used twice, and never behind what all have to restore."""
+"""Epoch numbers are never reused, and always exceed the epoch that is restored."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ async def test_an_epoch_that_fails_is_left_out_and_later_ones_commit() -> None:
 
 
 async def test_what_all_have_prepared_is_not_restored_without_its_decision() -> None:
-    """All state is there, and then the decision cannot be written."""
+    """An epoch that every node prepared is not restored if its decision was never written."""
     store = FaultyStore(MemoryStore())
     world = World(store)
     world.decisions = CheckpointDecisionStore(store, timeout=0)
@@ -83,7 +83,7 @@ async def test_a_predecessor_that_wakes_up_commits_nothing_more() -> None:
     _, restored = await world.leader(2)
     assert restored == 0
     assert not any([await world.commit(old, epoch) for epoch in epochs])
-    await old.allocate()  # the last one that it had reserved, and as void as the others
+    await old.allocate()  # This is its last reserved epoch, which is already aborted too.
     with pytest.raises(Fenced, match="another leader"):
         await old.allocate()
     with pytest.raises(Fenced, match="1 is older than 2"):

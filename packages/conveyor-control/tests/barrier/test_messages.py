@@ -1,4 +1,4 @@
-"""Messages as they stand in slots, also those of older releases."""
+"""The encoding of messages in slots, including that of older releases."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_a_slot_is_the_newest_message_with_the_others_inside() -> None:
 
 
 def test_a_slot_is_never_longer_than_gossip_carries() -> None:
-    """Whatever the numbers and reasons are; the newest message is always there."""
+    """A slot fits in a gossip value and includes the newest message, whatever the contents."""
     top = 2**63
     gossip = Gossip(1, 1, 0.0)
     said = [

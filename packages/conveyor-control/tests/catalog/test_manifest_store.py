@@ -1,4 +1,4 @@
-"""The catalog: nothing is lost, nothing comes back, and nobody overwrites unawares."""
+"""The catalog loses no entry, restores no dropped one, and detects conflicting writes."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def entry(name: str, ddl: str = "") -> CatalogManifestEntry:
 
 
 async def names(store: FaultyStore | MemoryStore) -> list[str]:
-    """What a new node finds."""
+    """Return the entry names that a new node loads."""
     manifest = await CatalogManifestStore(store).load()
     assert manifest is not None
     return [entry.name for entry in manifest.entries]
@@ -77,7 +77,7 @@ async def test_nodes_that_create_at_once_all_get_theirs(store: FaultyStore) -> N
 
 
 async def test_what_was_dropped_stays_dropped(store: FaultyStore) -> None:
-    """Whoever was away has it in his configuration, or in a manifest of yesterday."""
+    """A stale manifest or configuration does not bring back a dropped entry."""
     one, away = CatalogManifestStore(store), CatalogManifestStore(store)
     await one.put(ORDERS, DAILY)
     yesterday = await away.load()
@@ -118,7 +118,7 @@ async def test_a_manifest_does_not_undo_what_its_node_learnt_after_loading_it() 
     manifest = await node.load()
     assert manifest is not None
     await CatalogManifestStore(store).put(DAILY)
-    await node.load()  # as a replica beside the caller does
+    await node.load()  # A replica that shares the store does this.
     manifest.entries.append(REPORT)
     await node.save(manifest)
     await node.save(manifest)
@@ -246,7 +246,7 @@ async def test_a_store_that_fails_is_told_as_such(store: FaultyStore) -> None:
 
 
 async def _damaged(store: MemoryStore, damage: Callable[[bytes], bytes]) -> CatalogManifest:
-    """Let change 2 be damaged after a running node has read change 1."""
+    """Damage change 2 after a running node has read change 1."""
     catalog, other = CatalogManifestStore(store), MemoryStore()
     await catalog.put(ORDERS)
     running = await catalog.load()

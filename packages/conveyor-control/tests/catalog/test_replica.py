@@ -1,4 +1,4 @@
-"""What a node has created is what the catalog says, or it is told what is missing."""
+"""A replica creates the catalog's objects, or reports those that it could not create."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.asyncio
 
 
 class Database:
-    """Creates `NAME: NEEDED NEEDED`, if what it needs is there."""
+    """A fake database that creates `NAME: DEPENDENCY ...` if the dependencies exist."""
 
     def __init__(self, store: FaultyStore | MemoryStore) -> None:
         self.objects: dict[str, str] = {}

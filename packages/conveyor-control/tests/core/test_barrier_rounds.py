@@ -1,4 +1,4 @@
-"""What counts in a round, what is a repetition, what is refused."""
+"""Which messages count in a round, which are duplicates and which are rejected."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def test_a_round_with_nobody_else_is_reached() -> None:
     assert Quorum(RoundId(1), []).outcome() == Reached(())
 
 
-# ---------------------------------------------------------------------- what was heard
+# received announcements
 
 
 def test_phases_go_forward_and_repetitions_are_no_news() -> None:
@@ -162,7 +162,7 @@ def test_an_answer_stays_but_may_become_a_refusal() -> None:
     assert heard.answer_to(RoundId(5, 2)) is None, "that is another round"
 
 
-# ---------------------------------------------------------------------- a participant's side
+# participants
 
 
 @pytest.mark.parametrize("known", ["committed", "pending", "in flight"])

@@ -1,4 +1,4 @@
-"""From when on somebody else's lease may be taken: by the one clock of who waits for it."""
+"""When another node's lease may be taken, measured only by the observer's clock."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ LEASE = LeaderLease(1, 1, OTHER, expires_at_ms=0, incarnation="a", ttl_ms=5_000)
 
 
 def test_a_lease_is_free_when_it_was_seen_unchanged_for_its_time_and_the_clocks_error() -> None:
-    """Whatever its owner's clock said, and whatever the observer's own rhythm is."""
+    """The wait depends on neither the owner's clock nor the observer's poll interval."""
     observer = LeaseObserver(ME, 0.05)
     observer.see(LEASE, 100.0)
     observer.see(LEASE, 104.0)
@@ -38,7 +38,7 @@ def test_a_lease_with_the_observer_s_own_id_is_waited_out() -> None:
 
 
 def test_a_deleted_lease_is_waited_out_from_when_it_was_first_missed() -> None:
-    """For the longer of the observer's TTL and the one that it last saw."""
+    """The wait is the longer of the observer's TTL and the last TTL that it saw."""
     observer = LeaseObserver(ME, 0.05)
     observer.see(LEASE, 100.0)
     observer.see(None, 102.0)

@@ -1,4 +1,4 @@
-"""What remains of old decisions: right answers, in few bytes, or none at all."""
+"""The compact summary of pruned decisions gives a correct result or none."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def test_what_is_in_no_run_was_not_committed() -> None:
 
 
 def test_a_final_answer_stays() -> None:
-    """A cell that somebody writes afterwards, at a number that is free again, changes nothing."""
+    """A later decision for a pruned epoch does not change its outcome."""
     mark = LowWaterMark().close(5, [(3, 1)]).resolve([])
     assert mark.close(9, [(2, 1), (7, 1)]).committed_attempt(2) is None
 

@@ -18,7 +18,7 @@ from conveyor_control.members import NodeId
 
 
 def moved(before: Mapping[int, NodeId], after: Mapping[int, NodeId]) -> dict[int, NodeId]:
-    """Return the vnodes whose owner changes, and who had them."""
+    """Return the previous owner of each vnode that moves."""
     return {vnode: before[vnode] for vnode in after if after[vnode] != before[vnode]}
 
 
@@ -120,7 +120,7 @@ def test_a_large_cluster_is_placed_at_once() -> None:
 
 @pytest.mark.processes
 def test_another_process_places_the_same() -> None:
-    """No `hash()`: it differs from process to process."""
+    """Placement is the same in every process, so it must not depend on `hash()`."""
     program = (
         "from conveyor_control.core.placement import NodeCapacity, place;"
         "old = place(64, [NodeCapacity(n, failure_domain='ab'[n % 2]) for n in (1, 2, 3)]);"

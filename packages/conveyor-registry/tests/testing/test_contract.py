@@ -1,4 +1,4 @@
-"""One contract for the fake and the real node: what the registry needs of a replicated log."""
+"""The contract of the replicated log, checked against both the fake and the real node."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def create(name):
 
 
 async def test_a_proposal_is_in_the_state_when_it_returns(cluster):
-    """And the outcome tells the revision at which it is."""
+    """When `propose` returns, the state has the change and the outcome has its revision."""
     async with cluster() as (leader, _):
         outcome = await leader.propose(create("p"), timeout=5.0)
         state = await leader.state()
@@ -52,7 +52,7 @@ async def test_a_proposal_is_in_the_state_when_it_returns(cluster):
 
 
 async def test_a_refusal_is_the_proposers(cluster):
-    """With its code, and the state as it was."""
+    """A rejected command raises with its code, and leaves the state unchanged."""
     async with cluster() as (leader, _):
         await leader.propose(create("p"))
         with pytest.raises(CommandRejected) as caught:
@@ -62,7 +62,7 @@ async def test_a_refusal_is_the_proposers(cluster):
 
 
 async def test_a_follower_does_not_lead(cluster):
-    """It says so, and refuses."""
+    """A follower reports that it is not the leader, and rejects proposals."""
     async with cluster() as (leader, follower):
         assert leader.is_leader
         assert not follower.is_leader
@@ -71,7 +71,7 @@ async def test_a_follower_does_not_lead(cluster):
 
 
 async def test_a_watcher_hears_of_what_is_applied(cluster):
-    """The newest level, after the state has it."""
+    """A watcher gets the `Applied` event after the change is visible in the state."""
     async with cluster() as (leader, _):
         events = leader.watch()
         outcome = await leader.propose(create("p"))

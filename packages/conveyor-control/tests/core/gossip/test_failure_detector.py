@@ -1,4 +1,4 @@
-"""How long a silence has to be."""
+"""How long a node must be silent before it is suspected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The machine: who is believed, who lives, and what is said in how many bytes."""
+"""The gossip state machine: generations, failure detection and packet sizes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SETTINGS = GossipSettings()
 
 
 class Cluster:
-    """Machines that exchange messages when a test says so; `now` is the time of all."""
+    """Nodes that exchange messages on demand, and share the clock `now`."""
 
     def __init__(self, *ids: int) -> None:
         self.now = 1_000.0
@@ -36,7 +36,7 @@ class Cluster:
         return node
 
     def rounds(self, count: int, *ids: int) -> None:
-        """Let time pass, and each of these nodes speak with each other one."""
+        """Advance the clock, and let every pair of these nodes gossip, `count` times."""
         for _ in range(count):
             self.now += SETTINGS.interval
             for who in ids:
@@ -47,7 +47,7 @@ class Cluster:
                         self.exchange(self.nodes[who], self.nodes[other])
 
     def exchange(self, one: Gossip, other: Gossip) -> int:
-        """Carry messages there and back until nobody has an answer; return how many there were."""
+        """Exchange messages until neither node responds, and return their number."""
         waiting = [(other, one, message) for message in one.opening()]
         count = 0
         while waiting:
@@ -70,7 +70,7 @@ def states(node: Gossip) -> dict[int, NodeState]:
 
 
 def test_a_newer_life_takes_the_place_of_the_older_with_all_its_keys() -> None:
-    """Known elsewhere as two lives of one node side by side, or as values of the dead one."""
+    """A restarted node replaces its previous generation, including all its keys."""
     cluster = Cluster(1, 2)
     cluster.nodes[2].write("old", "value")
     cluster.rounds(3, 1, 2)
@@ -83,10 +83,9 @@ def test_a_newer_life_takes_the_place_of_the_older_with_all_its_keys() -> None:
 
 @pytest.mark.parametrize("wall_ms", [0, 10**12, 10**14], ids=["back", "the same", "years ahead"])
 def test_a_node_with_a_wrong_clock_is_known_again_at_once(wall_ms: int) -> None:
-    """It learns from the others that it must call itself younger, even from one that holds it dead.
+    """A restarted node learns a higher generation from its peers, even if they suspect it.
 
-    Elsewhere such a node stayed dead until others were restarted, or one whose clock had moved by
-    more than a year was refused.
+    Otherwise a node whose clock went back would stay dead until its peers restarted.
     """
     cluster = Cluster(1, 2)
     cluster.nodes[2].write("old", "value")
@@ -196,7 +195,7 @@ def test_more_nodes_than_fit_are_refused_and_told(monkeypatch: pytest.MonkeyPatc
 
 
 def test_a_claim_that_nobody_can_keep_ends_in_silence() -> None:
-    """A digest that promises versions which are never delivered is asked for, once each time."""
+    """A digest that claims nonexistent versions causes one request, not a loop."""
     cluster = Cluster(1, 2)
     cluster.rounds(2, 1, 2)
     generation = known(cluster, 1, 2).generation
@@ -208,7 +207,7 @@ def test_a_claim_that_nobody_can_keep_ends_in_silence() -> None:
 
 
 def test_two_that_lack_the_same_node_do_not_go_on_asking_each_other() -> None:
-    """One asks for a node that the other has forgotten meanwhile."""
+    """A request for a node that the receiver has forgotten gets no response."""
     cluster = Cluster(1, 2)
     question = Digest(0, 9, [Progress(3)], answer=False)
     assert cluster.nodes[1].receive(question, cluster.now) == []

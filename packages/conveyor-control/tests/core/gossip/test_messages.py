@@ -1,4 +1,4 @@
-"""Bytes: everything comes back as it was, and nothing else is believed."""
+"""The wire format: messages survive a round trip, and invalid ones are rejected."""
 
 from __future__ import annotations
 

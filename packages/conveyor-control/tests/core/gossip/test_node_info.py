@@ -1,4 +1,4 @@
-"""What a node says of itself, and what others make of it."""
+"""How a node's description is encoded and parsed."""
 
 from __future__ import annotations
 

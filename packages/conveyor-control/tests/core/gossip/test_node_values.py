@@ -1,4 +1,4 @@
-"""Keys with versions: what somebody lacks, and how deleted ones stay away."""
+"""Versioned keys: computing deltas, and keeping deleted keys from reappearing."""
 
 from __future__ import annotations
 
@@ -58,9 +58,9 @@ def test_who_was_away_for_longer_than_a_deletion_is_remembered_begins_anew() -> 
 
 
 def test_on_the_way_up_nobody_who_may_have_deleted_keys_is_believed() -> None:
-    """A reader is reset, its first packet is cut short, and the next one comes from a stale node.
+    """A reader that is catching up after a reset rejects updates from a stale node.
 
-    It would get a key of which nobody remembers any more that it was deleted.
+    Otherwise it could receive a key whose tombstone has already been discarded.
     """
     writer, stale, reader = NodeValues(), NodeValues(), NodeValues()
     for key in "abcd":
@@ -68,7 +68,7 @@ def test_on_the_way_up_nobody_who_may_have_deleted_keys_is_believed() -> None:
     follow(stale, writer)
     writer.write("d", None)
     writer.forget_deleted(writer.version)
-    reader.write("x", "y")  # behind the floor
+    reader.write("x", "y")  # The reader is below the writer's floor.
     cut = update_for(reader, writer, room=120)
     assert cut is not None
     assert reader.apply(cut)
