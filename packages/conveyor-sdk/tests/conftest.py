@@ -1,4 +1,4 @@
-"""Programs as users write them, in a process of their own."""
+"""Fixtures that run user programs in a separate process."""
 
 from __future__ import annotations
 
@@ -54,11 +54,11 @@ def free_port():
 
 @pytest.fixture
 def program():
-    """Run a program, given as text; kill it if the test leaves it behind."""
+    """Run a program from its source text, and kill it on exit from the context."""
     return _program
 
 
 @pytest.fixture
 def connected():
-    """Yield a channel to a port once the program there answers."""
+    """Yield a channel to a port once the program there responds."""
     return _connected

@@ -11,7 +11,7 @@ from conveyor_sdk.carrier import loops, native, payloads, record_run
 
 @pytest.fixture(scope="module", params=["plain Python", "compiled", "interpreted"])
 def each_kind_of_loops(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Without the loops; with them compiled; with their source run by Python."""
+    """Run in plain Python, with the compiled loops, and with their source interpreted."""
     with pytest.MonkeyPatch.context() as patch:
         if request.param == "compiled" and not native.COMPILED:
             pytest.skip("the loops are not compiled here")

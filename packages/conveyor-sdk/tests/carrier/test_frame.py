@@ -1,4 +1,4 @@
-"""Frames against a model: lists of records and their facts, parsed by protobuf."""
+"""Frames, compared with a model: lists of records and their metadata."""
 
 from __future__ import annotations
 
@@ -78,7 +78,6 @@ def rows_of(frame):
 
 @given(ROWS)
 def test_a_frame_comes_back_from_the_wire_as_it_was(rows):
-    """decode(encode(frame)) == frame, header included."""
     frame = replace(frame_of(rows).on_lane(3, 7, 9), attempt=2, traceparent="00-a-b-01")
     assert Frame.from_wire(frame.to_wire()) == frame
     assert rows_of(frame) == rows
@@ -115,7 +114,7 @@ def test_splitting_keeps_all_rows_within_the_limits(rows, records_max, bytes_max
 
 @given(ROWS, ROWS)
 def test_a_frame_from_a_source_equals_the_same_rows_spelt_out(rows, more):
-    """Empty columns mean zero: they compare, merge and select like columns of zeros."""
+    """An empty column selects and merges like a column of zeros."""
     origin = Origin("p", "s", "0")
     plain = [(row[0], origin, row[2], 0, 0) for row in rows]
     fields = [record_field(row[0].SerializeToString()) for row in rows]
@@ -130,7 +129,7 @@ def test_a_frame_from_a_source_equals_the_same_rows_spelt_out(rows, more):
 
 @given(ROWS.filter(bool), st.data())
 def test_outputs_inherit_the_origin_of_their_parents(rows, data):
-    """derive: output i has its parent's origin and offset, and the path mixed from its ordinal."""
+    """Each output has its parent's origin and offset, and a path mixed from its ordinal."""
     frame = frame_of(rows)
     parents = sorted(data.draw(st.lists(st.integers(0, len(rows) - 1), max_size=20)))
     fields = [record_field(bytes([0x0A, 1, i])) for i in range(len(parents))]
@@ -145,7 +144,7 @@ def test_outputs_inherit_the_origin_of_their_parents(rows, data):
 
 @given(ROWS)
 def test_lineage_of_a_frame_is_that_of_each_record(rows):
-    """The batched digest equals the single one, with and without an origin column."""
+    """Record IDs computed for a whole frame equal those computed one by one."""
     frame = frame_of(rows)
     whole = frame.lineage()
     singles = [lineage(row[1], row[2], row[3]) for row in rows]
@@ -164,7 +163,7 @@ def test_lineage_and_paths_are_the_same_in_every_process():
 @settings(max_examples=100)
 @given(ROWS, st.binary(max_size=40), st.integers(0, 400))
 def test_bytes_that_are_no_frame_are_refused(rows, noise, place):
-    """Whatever is broken in, the answer is a frame that fits together or MalformedFrame."""
+    """Corrupt input yields a consistent frame or raises MalformedFrame."""
     data = frame_of(rows).to_wire()
     broken = data[:place] + noise + data[place + len(noise) :]
     try:
@@ -176,7 +175,7 @@ def test_bytes_that_are_no_frame_are_refused(rows, noise, place):
 
 
 def test_what_is_wrong_is_named():
-    """The error says which column and by how much."""
+    """The error names the inconsistent column and its size."""
     record = record_field(b"\x0a\x01x")
     good = from_records(record, write_u32([len(record)]), Origin("p", "s", "0"), [1])
     with pytest.raises(MalformedFrame, match="offsets has 16 bytes; 1 records need 8"):
@@ -214,7 +213,7 @@ def test_columns_are_little_endian_and_varints_are_protobufs():
 
 
 def test_a_big_endian_host_swaps(monkeypatch):
-    """What a big-endian host would do, seen from this one: every column is swapped twice."""
+    """With the host's byte order flag inverted, columns are swapped on write and read."""
     import conveyor_sdk.carrier.columns as module
 
     monkeypatch.setattr(module, "_LITTLE", not module._LITTLE)

@@ -19,7 +19,7 @@ SIZES = st.sampled_from([1, 2, 30, 59, 60, 61, 200])
 
 
 def feed(reader: MessageReader, data: bytes, steps: list[int]) -> list[tuple[bytes, bool]]:
-    """Give the bytes to a reader in pieces of these sizes, over and over."""
+    """Feed the bytes to a reader in pieces, cycling through the sizes in `steps`."""
     messages = []
     at = turn = 0
     while at < len(data):
@@ -37,7 +37,7 @@ def feed(reader: MessageReader, data: bytes, steps: list[int]) -> list[tuple[byt
     st.lists(st.sampled_from([1, 3, 5, 64, 200]), min_size=1, max_size=4),
 )
 def test_messages_survive_every_way_of_being_cut(rows, steps) -> None:
-    """Small and large ones, with signs of life between them, and last words at the end."""
+    """Messages, keepalives and the closing reason are parsed however the stream is split."""
     messages = [bytes([fill]) * size for size, fill in rows]
     stream = b"".join(ALIVE + message_head(len(data)) + data for data in messages)
     reader = MessageReader(200, buffer_bytes=64)
@@ -49,7 +49,7 @@ def test_messages_survive_every_way_of_being_cut(rows, steps) -> None:
 @given(st.lists(st.tuples(st.integers(61, 300), st.integers(1, 255)), min_size=1, max_size=8))
 @example([(70, 1)])
 def test_a_buffer_that_was_given_back_is_used_again(rows) -> None:
-    """Whatever was in it, and however long the next message is; one that is looked at is not."""
+    """A returned buffer is reused for any size, but a buffer still in use is unchanged."""
     reader = MessageReader(300, buffer_bytes=64)
     for size, fill in rows:
         ((data, _),) = feed(reader, message_head(size) + bytes([fill]) * size, [50])
@@ -63,7 +63,7 @@ def test_a_buffer_that_was_given_back_is_used_again(rows) -> None:
 
 @pytest.mark.parametrize("announced", [101, 2**31 - 1])
 def test_a_message_above_the_bound_is_not_begun(announced: int) -> None:
-    """The length alone is enough to refuse it; the reader still lends room to be emptied."""
+    """An oversized message is rejected by its length, and the reader still offers a buffer."""
     reader = MessageReader(100)
     with pytest.raises(
         MalformedStream, match=f"{announced} bytes is announced; the maximum is 100"
@@ -73,7 +73,7 @@ def test_a_message_above_the_bound_is_not_begun(announced: int) -> None:
 
 
 def test_last_words_are_bounded_on_both_sides() -> None:
-    """They are cut by who speaks, and refused by who hears more than that."""
+    """The sender truncates a long closing reason, and the receiver rejects one."""
     assert feed(MessageReader(8), last_words("x" * 5_000), [5_000]) == [(b"x" * 1_024, True)]
     with pytest.raises(MalformedStream):
         feed(MessageReader(8_000), (0x8000_0000 | 1_025).to_bytes(4, "big"), [4])
@@ -84,7 +84,7 @@ def test_last_words_are_bounded_on_both_sides() -> None:
     [(10, 3, "7 bytes of a message"), (100_000, 10, "10 of 100000 bytes")],
 )
 def test_a_message_that_was_begun_is_missing(size: int, given: int, missing: str) -> None:
-    """So that a truncated one can be told from an end between two."""
+    """The reader distinguishes a truncated message from an end between two messages."""
     reader = MessageReader(100_000)
     assert feed(reader, message_head(size) + bytes(given), [given + 4]) == []
     assert missing in reader.missing
@@ -96,7 +96,7 @@ def test_small_messages_come_in_small_portions_and_large_ones_as_before() -> Non
     whole = len(reader.room())
 
     def receive(stream: bytes) -> list[int]:
-        """Receive as a socket would that always has more; return how many came at a time."""
+        """Simulate a socket that always has data; return the message count of each read."""
         portions = []
         while stream:
             room = reader.room()

@@ -1,6 +1,6 @@
-"""The loops, compiled and run by Python, against protobuf and against each other.
+"""The compiled and interpreted loops, compared with protobuf and with each other.
 
-Run by Python, a loop that reads beyond a buffer raises IndexError, and the test fails.
+When interpreted, a loop that reads beyond a buffer raises IndexError and fails the test.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ BATCHES = st.builds(
 
 @st.composite
 def damaged(draw, messages):
-    """A message in which some bytes are others, are missing, or stand twice."""
+    """Draw a message in which some bytes are changed, missing or duplicated."""
     data = bytearray(draw(messages))
     for _ in range(draw(st.integers(0, 3))):
         at = draw(st.integers(0, len(data)))
@@ -87,7 +87,7 @@ def damaged(draw, messages):
 
 
 def outcome(function, *arguments):
-    """What a function returns, or the kind and words of its error."""
+    """Return the function's result, or the type and message of its error."""
     try:
         return function(*arguments)
     except (MalformedMessage, OverflowError, ValueError) as error:
@@ -95,7 +95,7 @@ def outcome(function, *arguments):
 
 
 def without_loops(function, *arguments):
-    """The same in plain Python."""
+    """Return the outcome of the plain Python implementation."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(native, "COMPILED", False)
         return outcome(function, *arguments)
@@ -117,7 +117,7 @@ def test_a_damaged_answer_is_the_same_to_all(data, opened):
 @settings(max_examples=200)
 @given(damaged(BATCHES) | st.binary(max_size=30), st.booleans())
 def test_a_damaged_batch_is_the_same_to_all(data, opened):
-    """Likewise for what a source says."""
+    """Every parser gives the same result or the same error for a corrupt source batch."""
 
     def split(data):
         return split_read_response(data, opened=opened)
@@ -127,7 +127,7 @@ def test_a_damaged_batch_is_the_same_to_all(data, opened):
 
 @given(ANSWERS, BATCHES)
 def test_the_index_of_an_answer_is_the_same_to_all(answer, batch):
-    """What a service says about its own answer."""
+    """Every implementation builds the same index of a service's response."""
     for method, data in ((PROCESS_METHOD, answer), (READ_METHOD, batch)):
         assert indexed_answer(method, data) == without_loops(indexed_answer, method, data)
 
@@ -137,7 +137,7 @@ def test_the_index_of_an_answer_is_the_same_to_all(answer, batch):
 @example(b"\xed\xa0\x80")
 @example(b"\xf4\x90\x80\x80")
 def test_text_is_what_protobuf_takes(text):
-    """A type or a header of other bytes makes a record none."""
+    """The loops accept a type or a header only if protobuf accepts it as UTF-8."""
     field = bytes([len(text)]) + text
     header = bytes([len(field) + 1]) + b"\x12" + field
     for content in (b"\x1a" + field, b"\x22" + header):
@@ -151,7 +151,7 @@ def test_text_is_what_protobuf_takes(text):
 
 
 def test_unknown_fields_are_left_to_protobuf():
-    """A record of a later version is none that the loops judge."""
+    """The loops leave a record with unknown fields to protobuf's parser."""
     body = b"\x12\x03\x7a\x01x"
     assert loops.record_lengths(body, 0, True) is None
     assert split_transform_response(body).body == body
@@ -159,7 +159,7 @@ def test_unknown_fields_are_left_to_protobuf():
 
 @given(st.lists(U64, max_size=9) | st.builds(range, U32, U32).map(lambda r: r[:9]), U64)
 def test_columns_are_the_same_to_all(numbers, least):
-    """Sums, runs and orders, also where numbers repeat, fall, or are the highest possible."""
+    """Sums, runs and order checks agree, also for repeated, falling and maximal numbers."""
     column, small = write_u64(numbers), write_u32([number % 2**32 for number in numbers])
     for numbers_of in (column, write_u64(sorted(numbers)), write_u64([2**64 - 2, 2**64 - 1])):
         assert neighbour_runs(numbers_of) == without_loops(neighbour_runs, numbers_of)
@@ -170,7 +170,7 @@ def test_columns_are_the_same_to_all(numbers, least):
 
 @given(st.integers(-3, 2**64 + 3), st.integers(0, 5))
 def test_numbers_in_a_row_are_written(first, count):
-    """As a column, or refused, because they do not fit."""
+    """A range is written as a column, or raises OverflowError if it does not fit."""
     row = range(first, first + count)
     if count and (first < 0 or first + count > 2**64):
         with pytest.raises(OverflowError):
@@ -181,7 +181,7 @@ def test_numbers_in_a_row_are_written(first, count):
 
 @given(st.lists(st.tuples(st.integers(0, 2), U64, st.integers(0, 1)), max_size=9))
 def test_lineages_are_those_of_single_records(rows):
-    """Whatever origins, offsets and paths stand side by side."""
+    """Batched record IDs equal single ones for any mix of origins, offsets and paths."""
     origins = [Origin("p", "s", name) for name in "abc"]
     indexes, offsets, paths = zip(*rows, strict=True) if rows else ((), (), ())
     found = column_lineages(origins, write_u32(indexes), write_u64(offsets), write_u64(paths))
@@ -189,7 +189,7 @@ def test_lineages_are_those_of_single_records(rows):
 
 
 def test_columns_of_different_length_are_refused():
-    """Nothing is read beyond the shorter one."""
+    """The loops never read beyond the shorter of two columns."""
     first = bytes(16)
     for wrong in ((bytes(4), bytes(16), b""), (b"", bytes(16), bytes(8)), (b"", bytes(9), b"")):
         for one in (loops, native.loops):
@@ -199,7 +199,6 @@ def test_columns_of_different_length_are_refused():
 
 @pytest.mark.parametrize("at", [-1, 3])
 def test_places_outside_of_a_message_are_refused(at):
-    """The end of a message is the last place in it."""
     for one in (loops, native.loops):
         assert one.field(b"\x12\x00", at, 0x12) == (0, 0)
         with pytest.raises(IndexError):

@@ -11,7 +11,7 @@ from conveyor_sdk.carrier.piece_writer import PieceWriter
 
 
 class Writing(asyncio.Protocol):
-    """A protocol that does what a `PieceWriter` needs, and counts how often."""
+    """A minimal protocol for a `PieceWriter` that counts calls of `resume_writing`."""
 
     writer: PieceWriter
     resumed = 0
@@ -37,7 +37,7 @@ def tcp_pair() -> tuple[socket.socket, socket.socket]:
 def test_pieces_arrive_in_their_order(
     pair: Callable[[], tuple[socket.socket, socket.socket]],
 ) -> None:
-    """Small ones between large ones, more than one system call takes, and some that are empty."""
+    """Empty, small and large pieces arrive in order across partial writes."""
     chance = random.Random(7)
     pieces = [chance.randbytes(chance.choice([0, 1, 700, 30_000, 900_000])) for _ in range(60)]
     pieces += [b"x" * (n % 3) for n in range(2_000)]
@@ -85,7 +85,7 @@ def test_a_piece_that_changes_later_arrives_as_it_was() -> None:
 
 
 def test_nothing_is_written_once_the_other_side_is_gone() -> None:
-    """The transport finds out, and its protocol hears of it as always."""
+    """A write to a closed peer ends in `connection_lost`, and later writes do not raise."""
 
     async def exchange() -> None:
         near, far = socket.socketpair()

@@ -28,7 +28,7 @@ MANY = 10**9
 
 
 def body_of(records):
-    """What protobuf writes for them, and their bytes."""
+    """Return protobuf's encoding of the records, and their total size."""
     closed = [record.SerializeToString() for record in records]
     body = closed_pb2.ClosedTransformResponse(records=closed).SerializeToString()
     return body, sum(map(len, closed))
@@ -36,7 +36,7 @@ def body_of(records):
 
 @given(st.lists(st.tuples(PAYLOADS, FIELDS), max_size=4))
 def test_a_run_is_what_protobuf_writes(rows):
-    """Added one by one, or in bulk as far as that goes."""
+    """A run matches protobuf's encoding whether it is built one by one or in bulk."""
     one_by_one = native.record_run.RecordRun(MANY)
     for payload, fields in rows:
         assert one_by_one.add(payload, fields.SerializeToString()) == (
@@ -59,7 +59,7 @@ def test_a_run_is_what_protobuf_writes(rows):
 
 
 def test_what_is_not_taken_in_bulk_is_left_to_the_caller():
-    """Other values, payloads above the limit, and what finds no room."""
+    """`add_all` stops at a non-bytes value, an oversized payload or the size limit."""
     run = native.record_run.RecordRun(10)
     values = [b"a", b"b" * 10, b"c" * 11, "d", b"e"]
     assert run.add_all(values, [], 0, MANY) == 2
@@ -73,7 +73,7 @@ def test_what_is_not_taken_in_bulk_is_left_to_the_caller():
 
 
 def test_a_source_is_looked_after_when_there_is_something_to_do():
-    """At the first record, when there are enough, and when it is time."""
+    """`take` returns LOOK at the first record, when the run is full, and at the deadline."""
     run = native.record_run.SourceRun(10)
     run.look_at = float("inf")
     run.count_full, run.size_full = 3, 30
@@ -99,7 +99,7 @@ def test_a_source_is_looked_after_when_there_is_something_to_do():
     st.integers(0, 40_000),
 )
 def test_a_batch_has_what_the_credit_allows(sizes, count_max, size_max):
-    """Never nothing; what is only named has no bytes."""
+    """A batch has at least one record, and an unsent record counts as zero bytes."""
     run = native.record_run.SourceRun(MANY)
     for offset, size in enumerate(sizes):
         run.marks.append(offset)
@@ -124,7 +124,7 @@ def damaged(data, at, instead):
 
 
 def read(data):
-    """What is found in a request, or that it is none."""
+    """Return the contents of a request, or None if it cannot be parsed."""
     try:
         request = TransformRequest.parse(memoryview(data))
     except DecodeError:
@@ -146,7 +146,7 @@ def read(data):
 )
 @example([(b"a", record_pb2.Record(key=b"k"))], b"", 0, b"")
 def test_a_request_is_what_protobuf_reads(rows, lineage, at, instead):
-    """Also where its records have fields in another order, twice, or of a later version."""
+    """Parsing matches protobuf, also for reordered, repeated and unknown fields."""
     records = [
         fields.SerializeToString() + record_pb2.Record(payload=payload).SerializeToString()
         for payload, fields in rows
@@ -170,7 +170,7 @@ def test_a_request_is_what_protobuf_reads(rows, lineage, at, instead):
 
 
 def test_what_is_cut_must_be_there():
-    """Lengths that do not fit are refused, and nothing is read beyond the message."""
+    """Inconsistent lengths are rejected without reading beyond the message."""
     for data, length in ((b"\x12\x02\x0a", 4), (b"\x12\x02\x0a\x05", 4), (b"\x12\x01\x12", 3)):
         with pytest.raises(ValueError, match="a record"):
             native.payloads.cut_payloads(data, 0, bytes([length, 0, 0, 0]))
@@ -179,7 +179,7 @@ def test_what_is_cut_must_be_there():
 
 
 def test_some_records_of_a_request():
-    """With what belongs to them."""
+    """Selecting records from a request keeps their metadata, record IDs and turns."""
     records = [record_pb2.Record(payload=b"%d" % n, key=b"k" * (n == 1)) for n in range(3)]
     message = sink_pb2.SinkRequest(records=records, lineage=bytes(range(48)), turns=[5, 6, 7])
     request = SinkRequest.parse(message.SerializeToString())
@@ -190,7 +190,7 @@ def test_some_records_of_a_request():
 
 
 def test_the_fields_around_a_payload_are_kept_however_many_there_are() -> None:
-    """Appending them one by one would copy terabytes here."""
+    """Many fields around a payload are kept without quadratic copying."""
     keys = b"\x12\x01k" * (1_000_000 if native.COMPILED else 10)
     run = native.record_run.RecordRun(0)
     run.add(b"", keys + b"\x0a\x01p" + keys)

@@ -65,7 +65,7 @@ def test_a_transforms_answer_is_taken_apart(records, parents, batch_id):
 
 @given(RECORDS, RECORDS)
 def test_fields_in_any_order_are_taken_apart(first, second):
-    """Protobuf allows repeated fields to be scattered; the body is one run all the same."""
+    """Repeated fields that are scattered over a message still yield one contiguous body."""
     scattered = b"".join(
         [
             transform_pb2.TransformResponse(batch_id=7, records=first).SerializeToString(),
@@ -80,7 +80,7 @@ def test_fields_in_any_order_are_taken_apart(first, second):
 
 @given(RECORDS, st.integers(0, 2**64 - 1))
 def test_an_answer_says_whose_it_is(records, batch_id):
-    """Wherever the number stands; the last one counts."""
+    """The batch ID is found anywhere in a response, and its last occurrence wins."""
     answer = transform_pb2.TransformResponse(records=records, batch_id=batch_id)
     data = answer.SerializeToString()
     assert batch_id_of(data) == batch_id
@@ -91,7 +91,7 @@ def test_an_answer_says_whose_it_is(records, batch_id):
 
 @given(RECORDS, st.lists(st.integers(0, 2**64 - 1), max_size=8))
 def test_a_sources_batch_is_taken_apart(records, offsets):
-    """Partition, offsets and tombstones arrive beside the records."""
+    """The partition, offsets and oversize markers are parsed along with the records."""
     oversize = [source_pb2.Oversize(before=1, size=9)]
     batch = source_pb2.SourceBatch(
         partition="p", records=records, offsets=offsets, oversize=oversize
@@ -105,7 +105,7 @@ def test_a_sources_batch_is_taken_apart(records, offsets):
 
 @given(st.data(), RECORDS.filter(bool), st.booleans(), st.binary(max_size=3))
 def test_a_plain_batch_is_what_the_long_way_finds(data, records, offsets_first, more):
-    """In both orders of its fields; whatever else a message says is left to the long way."""
+    """The fast path agrees with the general parser or leaves the batch to it."""
     numbers = data.draw(st.lists(st.integers(0, 2**63), min_size=1, max_size=len(records)))
     parts = [
         source_pb2.SourceBatch(offsets=numbers).SerializeToString(),
@@ -128,7 +128,7 @@ def test_a_plain_batch_is_what_the_long_way_finds(data, records, offsets_first, 
 
 @given(RECORDS, st.integers(1, 2**64 - 1), st.binary(max_size=3))
 def test_plain_outputs_are_what_the_long_way_finds(records, batch_id, more):
-    """And whatever else an answer says is left to that."""
+    """The fast path agrees with the general parser or leaves the response to it."""
     answer = transform_pb2.TransformResponse(
         records=records, parents=range(len(records)), batch_id=batch_id
     )
@@ -143,7 +143,7 @@ def test_plain_outputs_are_what_the_long_way_finds(records, batch_id, more):
 
 
 def test_a_sources_other_messages():
-    """Each of the other answers comes through, and an empty one is none of them."""
+    """Revoked, finished and failure responses are parsed, and so is an empty response."""
     revoked = source_pb2.Revoked(partition="p", position=b"x")
     finished = source_pb2.Finished(partition="p")
     failure = source_pb2.SourceFailure(partition="p", reason="r")
@@ -176,7 +176,7 @@ def test_a_request_is_spliced(first, second, batch_id):
 
 
 def test_garbage_is_refused():
-    """Bytes that are no message, and a record inside that is no record, are told apart by name."""
+    """The error says whether the message or a record inside it is malformed."""
     with pytest.raises(MalformedMessage, match="TransformResponse"):
         split_transform_response(b"\xff")
     with pytest.raises(MalformedMessage, match="ReadResponse"):

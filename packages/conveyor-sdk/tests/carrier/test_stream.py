@@ -25,7 +25,7 @@ QUICK = StreamLimits(message_bytes_max=300_000, unsent_bytes_max=1_000_000, pati
 
 @dataclass
 class End:
-    """What one end has heard."""
+    """The messages and streams that one endpoint has received."""
 
     heard: asyncio.Queue[bytes] = field(default_factory=lambda: asyncio.Queue(1_000))
     streams: list[MessageStream] = field(default_factory=list)
@@ -43,7 +43,7 @@ class End:
 
 
 def contexts(folder: Path) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    """Both ends' TLS 1.3, each with a certificate and asking for the other's."""
+    """Return the server's and the client's contexts for mutual TLS 1.3."""
     authority = Authority()
     found = []
     for purpose in (ssl.Purpose.CLIENT_AUTH, ssl.Purpose.SERVER_AUTH):
@@ -61,10 +61,10 @@ def contexts(folder: Path) -> tuple[ssl.SSLContext, ssl.SSLContext]:
 async def listening(
     kind: str, folder: Path, there: End, **more: object
 ) -> AsyncIterator[tuple[Offer, dict[str, object]]]:
-    """Listen; gives the offer, and what `connect` needs beside it."""
+    """Listen, and yield the offer and the additional arguments for `connect`."""
     server_tls, client_tls = contexts(folder) if kind == "tls" else (None, None)
     listener = StreamListener("test/1", there.meet, tls=server_tls, **{"limits": QUICK, **more})
-    with tempfile.TemporaryDirectory(dir="/tmp") as short:  # a socket's path may have 107 bytes
+    with tempfile.TemporaryDirectory(dir="/tmp") as short:  # Socket paths are limited to 107 bytes.
         if kind == "unix":
             place = await listener.listen_unix(f"{short}/socket")
         elif kind == "abstract":
@@ -82,7 +82,7 @@ async def listening(
 @pytest.mark.asyncio
 @pytest.mark.parametrize("kind", ["tcp", "tls", "unix", "abstract"])
 async def test_messages_of_all_sizes_go_both_ways_and_the_end_has_a_reason(kind, tmp_path) -> None:
-    """What was sent before the end arrives, although this side has said good bye at once."""
+    """A message sent just before `finish` arrives, followed by the closing reason."""
     here, there = End(), End()
     async with listening(kind, tmp_path, there) as (offer, named):
         stream = await connect(offer, "127.0.0.1", "test/1", here.receive, limits=QUICK, **named)
@@ -103,7 +103,7 @@ async def test_messages_of_all_sizes_go_both_ways_and_the_end_has_a_reason(kind,
 @pytest.mark.asyncio
 @pytest.mark.parametrize("kind", ["tcp", "tls"])
 async def test_no_message_waits_for_the_one_before_it(kind, tmp_path, monkeypatch) -> None:
-    """Nagle's algorithm would hold it for 40 ms; asyncio leaves it on for a wildcard's socket."""
+    """Both ends disable Nagle's algorithm, which asyncio leaves on for wildcard sockets."""
     monkeypatch.setattr(handshake, "wildcard_socket", lambda *place: socket.create_server(place))
     there = End()
     async with listening(kind, tmp_path, there) as (offer, named):
@@ -115,7 +115,7 @@ async def test_no_message_waits_for_the_one_before_it(kind, tmp_path, monkeypatc
 
 @pytest.mark.asyncio
 async def test_a_stranger_to_the_authority_is_not_trusted(tmp_path) -> None:
-    """Neither side talks to a certificate that another authority has issued."""
+    """A certificate from another certificate authority fails the handshake."""
     there = End()
     _, stranger = contexts(tmp_path / "other")
     async with listening("tls", tmp_path, there) as (offer, named):
@@ -134,7 +134,7 @@ async def test_a_stranger_to_the_authority_is_not_trusted(tmp_path) -> None:
     ],
 )
 async def test_who_does_not_belong_is_refused_with_the_reason(change, reason, tmp_path) -> None:
-    """Another purpose, another cluster, another process's ticket."""
+    """A wrong purpose, cluster or ticket is rejected with the reason."""
     there = End()
     async with listening("tcp", tmp_path, there) as (offer, _):
         if "offer" in change:
@@ -146,7 +146,7 @@ async def test_who_does_not_belong_is_refused_with_the_reason(change, reason, tm
 
 @pytest.mark.asyncio
 async def test_connections_above_the_limit_are_refused_and_the_others_go_on(tmp_path) -> None:
-    """The one that is open does not notice; when it ends there is room again."""
+    """A rejection does not affect the open connection, and closing that frees its slot."""
     there = End()
     async with listening("tcp", tmp_path, there, connections_max=1) as (offer, _):
         first = await connect(offer, "127.0.0.1", "test/1", End().receive)
@@ -171,7 +171,7 @@ async def test_connections_above_the_limit_are_refused_and_the_others_go_on(tmp_
     ],
 )
 async def test_a_stranger_is_told_what_is_wrong(sent, reason, tmp_path) -> None:
-    """Other protocols, other versions, silence: nothing of it reaches the receiver."""
+    """Clients that use another protocol or version, or stay silent, get no stream."""
     there = End()
     async with listening(
         "tcp", tmp_path, there, limits=StreamLimits(patience_s=2.0 if sent else 0.05)
@@ -188,7 +188,7 @@ async def test_a_stranger_is_told_what_is_wrong(sent, reason, tmp_path) -> None:
 
 @pytest.mark.asyncio
 async def test_corrupt_and_truncated_input_ends_the_connection(tmp_path) -> None:
-    """Each with its reason: a length that cannot be, half a message, a message without sense."""
+    """An oversized, truncated or invalid message closes the connection with its reason."""
     there = End()
     async with listening("tcp", tmp_path, there) as (offer, _):
         for data, reason in (
@@ -207,7 +207,7 @@ async def test_corrupt_and_truncated_input_ends_the_connection(tmp_path) -> None
 
 @pytest.mark.asyncio
 async def test_a_peer_that_no_longer_reads_is_given_up(tmp_path) -> None:
-    """What waits for it is bounded; a writer that asks is held back long before."""
+    """The send buffer is bounded, and `writable` applies backpressure before the limit."""
     there = End()
     async with listening("tcp", tmp_path, there) as (offer, _):
         stream = await connect(offer, "127.0.0.1", "test/1", End().receive, limits=QUICK)
@@ -226,7 +226,7 @@ async def test_a_peer_that_no_longer_reads_is_given_up(tmp_path) -> None:
 
 @pytest.mark.asyncio
 async def test_silence_is_told_from_a_dead_peer(tmp_path) -> None:
-    """Two ends that have nothing to say stay together; one that cannot answer is given up."""
+    """An idle connection stays open, but one whose peer stops sending keepalives closes."""
     there = End()
     brief = StreamLimits(alive_s=0.02, silence_s=0.06)
     async with listening("tcp", tmp_path, there, limits=brief) as (offer, _):
@@ -245,13 +245,13 @@ async def test_silence_is_told_from_a_dead_peer(tmp_path) -> None:
                 await asyncio.sleep(0.01)
         assert stream.send(b"hello")
         assert await there.heard.get() == b"hello"
-        there.streams[0]._timer.cancel()  # as if its process were stopped
+        there.streams[0]._timer.cancel()  # Simulate a stopped process.
         assert "nothing was received from the peer" in await stream.closed()
 
 
 @pytest.mark.asyncio
 async def test_an_offer_is_text_and_others_are_ignored() -> None:
-    """A newer process may offer carriers that this one does not know."""
+    """An unknown offer parses as None, because a newer process may offer new transports."""
     offer = Offer("tcp:123", new_ticket())
     assert Offer.parse(str(offer)) == offer
     assert Offer.parse("quic udp:1 abc") is None
@@ -260,7 +260,7 @@ async def test_an_offer_is_text_and_others_are_ignored() -> None:
 
 @pytest.mark.asyncio
 async def test_nobody_there_is_an_os_error() -> None:
-    """So that the caller can tell a process that is gone from one that refuses."""
+    """The caller can distinguish an absent listener from one that rejects the stream."""
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         offer = Offer(f"tcp:{probe.getsockname()[1]}", "ticket")
@@ -271,7 +271,7 @@ async def test_nobody_there_is_an_os_error() -> None:
 @pytest.mark.asyncio
 @pytest.mark.parametrize("turns", range(5))
 async def test_a_connection_that_comes_while_the_listener_closes_is_ended(turns: int) -> None:
-    """Whichever turn of the loop it has reached on its way from the socket to its protocol."""
+    """Closing the listener ends a connection at every step of being accepted."""
     listener = StreamListener("test/1", End().meet)
     port = int((await listener.listen_tcp("127.0.0.1")).removeprefix("tcp:"))
     with socket.create_connection(("127.0.0.1", port)) as other:

@@ -52,7 +52,7 @@ def numbers(*values):
 
 @pytest.mark.asyncio
 async def test_plain_async_and_generators_answer_alike():
-    """None filters, one value is one output, a generator gives any number; parents say whose."""
+    """None filters, a value is one output, and a generator emits any number of outputs."""
 
     @transform(name="plain")
     def plain(value):
@@ -82,7 +82,7 @@ async def test_plain_async_and_generators_answer_alike():
 
 @pytest.mark.asyncio
 async def test_a_plain_result_keeps_the_metadata_and_a_record_says_its_own():
-    """Key, type, headers and event time pass through a transform that does not speak of them."""
+    """A plain result inherits its input's metadata, whereas a Record can set its own."""
     given = record_pb2.Record(payload=b"1", key=b"k", type="t", headers={"h": "v"})
     given.event_time.seconds = 77
 
@@ -158,7 +158,7 @@ async def test_a_failed_generator_sends_none_of_its_outputs():
 
 @pytest.mark.asyncio
 async def test_payloads_that_cannot_be_read_are_rejected_and_the_rest_goes_on():
-    """The handler never sees them, alone or in a batch."""
+    """An undecodable payload never reaches the handler, whether batched or not."""
 
     @dataclass
     class Order:
@@ -184,7 +184,7 @@ async def test_payloads_that_cannot_be_read_are_rejected_and_the_rest_goes_on():
 
 @pytest.mark.asyncio
 async def test_a_batched_transform_answers_by_place():
-    """None filters, an exception fails its own record."""
+    """In a batch result, None filters its record and an exception fails it."""
 
     @transform
     async def sorted_out(values: list[int]):
@@ -206,7 +206,7 @@ async def test_a_batched_transform_answers_by_place():
 )
 @pytest.mark.asyncio
 async def test_a_batch_that_went_wrong_loses_nothing(result, reason):
-    """Whatever the handler did, each record is answered with an output or a failure."""
+    """If a batch handler raises or returns an invalid result, every record fails."""
 
     @transform
     def wrong(values: list):
@@ -222,7 +222,7 @@ async def test_a_batch_that_went_wrong_loses_nothing(result, reason):
 
 @pytest.mark.asyncio
 async def test_outputs_that_are_no_records_fail_their_input():
-    """A retry cannot fix it, so it is dead-lettered at once and the field is named."""
+    """An invalid output rejects its input at once, because a retry cannot fix it."""
 
     @transform(name="odd")
     def odd(value):
@@ -249,7 +249,7 @@ async def test_a_dictionary_without_a_payload_fails_alone_in_its_batch():
 
 @pytest.mark.asyncio
 async def test_an_answer_has_a_bound():
-    """Outputs beyond it are asked for again; an input that alone exceeds it is a dead letter."""
+    """Inputs beyond the response limit get BUSY; one that exceeds it alone is rejected."""
 
     @transform(name="exploding")
     def exploding(value):
@@ -273,7 +273,7 @@ async def test_an_answer_has_a_bound():
 
 @pytest.mark.asyncio
 async def test_details_share_a_bound():
-    """A thousand stack traces do not make a message that cannot be sent."""
+    """Stack traces share one size limit, so that the response can still be sent."""
 
     @transform(name="broken")
     def broken(value):
@@ -287,7 +287,7 @@ async def test_details_share_a_bound():
 
 @pytest.mark.asyncio
 async def test_context_tells_what_the_call_carries():
-    """Config, attempt, stage and lineage reach a handler that asks for them."""
+    """The context carries the config, attempt, stage and record IDs of the call."""
     seen = []
 
     @transform(name="nosy")
@@ -312,7 +312,7 @@ async def test_context_tells_what_the_call_carries():
 
 @pytest.mark.asyncio
 async def test_a_lineage_that_does_not_fit_is_the_callers_mistake():
-    """The call is refused as a whole; without lineage the handler gets none."""
+    """Record IDs of the wrong length fail the whole call, but absent IDs are allowed."""
     service = transform(name="x")(lambda value, ctx: ctx.lineage.hex() or "none")
     wrong = request(TransformRequest, [b"1"])
     wrong.lineage = b"short"
@@ -325,7 +325,7 @@ async def test_a_lineage_that_does_not_fit_is_the_callers_mistake():
 
 @pytest.mark.asyncio
 async def test_sinks_report_what_was_not_written():
-    """Single, async and batched sinks answer for each record."""
+    """Single, async and batched sinks report failures for each record."""
     written = []
 
     @sink(name="single")
@@ -355,7 +355,7 @@ async def test_sinks_report_what_was_not_written():
 
 @pytest.mark.asyncio
 async def test_a_sink_that_only_seems_to_write_fails():
-    """A coroutine that nobody awaits, or a wild place in Partial, must not count as written."""
+    """An unawaited coroutine or an out-of-range index in Partial fails the records."""
 
     async def inner():
         pass
@@ -382,7 +382,7 @@ async def test_a_sink_that_only_seems_to_write_fails():
 
 
 def test_plain_handlers_need_no_event_loop():
-    """run_unwaiting drives them in a thread; something that waits is an error, not a hang."""
+    """`run_unwaiting` runs a plain handler, and raises if a coroutine suspends."""
     service = transform(name="x")(lambda value: value)
     answer = run_unwaiting(service.answer(request(TransformRequest, [b"1"])))
     assert transform_pb2.TransformResponse.FromString(answer).records[0].payload == b"1"
@@ -400,7 +400,7 @@ def test_plain_handlers_need_no_event_loop():
 
 @pytest.mark.asyncio
 async def test_a_sink_in_order_writes_nothing_past_a_record_that_comes_again():
-    """Turns say what keeps an order; what is rejected does not come again and holds nobody up."""
+    """A retry blocks later records with the same turn, but a rejection blocks none."""
     written = []
 
     @sink

@@ -27,7 +27,7 @@ async def described(service):
 
 
 def test_the_name_comes_from_the_function():
-    """drop_cancelled becomes drop-cancelled; name= wins."""
+    """The default name is the function's name with hyphens, and `name=` overrides it."""
 
     @transform
     def drop_cancelled(value):
@@ -40,7 +40,7 @@ def test_the_name_comes_from_the_function():
 
 
 def test_a_declared_service_is_still_the_function():
-    """It can be called in a unit test as what it is."""
+    """A unit test can call a decorated function directly."""
 
     @transform(labels={"team": "data"}, version="2")
     def doubled(value: int) -> int:
@@ -54,7 +54,7 @@ def test_a_declared_service_is_still_the_function():
 
 @pytest.mark.parametrize("name", ["", "Upper", "-a", "a-", "a" * 64, "a_b", "ä"])
 def test_names_have_a_grammar(name):
-    """Names that manifests could not refer to are refused."""
+    """Names that a manifest could not refer to are rejected."""
     if name:
         with pytest.raises(DefinitionError, match="is not a valid name"):
             transform(name=name)(lambda value: value)
@@ -119,14 +119,14 @@ def test_shapes_and_batches_are_read_from_the_signature():
     ],
 )
 def test_parameters_that_cannot_be_filled_are_refused(handler, why):
-    """A handler gets one value and perhaps ctx, no more and no less."""
+    """A handler takes exactly one value and, optionally, `ctx`."""
     for declare in (transform(name="x"), sink(name="x")):
         with pytest.raises(DefinitionError, match=why):
             declare(handler)
 
 
 def test_defaults_are_left_alone():
-    """A parameter with a default is the user's own."""
+    """The SDK ignores a parameter that has a default."""
 
     @transform(name="defaults")
     def handler(value, factor=2):
@@ -136,7 +136,7 @@ def test_defaults_are_left_alone():
 
 
 def test_refusals_say_where_the_function_is():
-    """The error has the file and the line."""
+    """A definition error names the function's file and line."""
     with pytest.raises(DefinitionError, match=r"@sink bad \(.*test_definition.py:\d+\): a sink"):
 
         @sink
@@ -145,7 +145,7 @@ def test_refusals_say_where_the_function_is():
 
 
 def test_hints_without_a_codec_are_refused():
-    """A type that no codec makes is refused at once, not at the first record."""
+    """A type without a codec is rejected at definition time, not at the first record."""
     with pytest.raises(
         DefinitionError, match="cannot decode a payload to <class 'complex'> for parameter value"
     ):
@@ -162,7 +162,6 @@ def test_hints_without_a_codec_are_refused():
 
 
 def test_a_batched_generator_is_refused():
-    """A batch is answered with a list."""
     with pytest.raises(DefinitionError, match="a generator cannot take a batch"):
 
         @transform(name="x")
@@ -184,13 +183,12 @@ def test_a_batched_generator_is_refused():
     ],
 )
 def test_options_have_bounds(options, why):
-    """Numbers that make no sense are refused at the decorator."""
+    """The decorator rejects options that are out of range."""
     with pytest.raises(DefinitionError, match=why):
         transform(name="x", **options)(lambda value: value)
 
 
 def test_decorating_something_else_is_refused():
-    """A class or a value is not a handler."""
     with pytest.raises(DefinitionError, match="must decorate a function"):
         transform(Order)
     with pytest.raises(DefinitionError, match="must decorate a function"):
@@ -209,7 +207,7 @@ def test_decorating_something_else_is_refused():
     ],
 )
 def test_partitions_are_checked(options, why):
-    """Lists of partitions that could not be assigned are refused."""
+    """The decorator rejects partition lists that could not be assigned."""
 
     async def reads(partition, resume):
         yield 1, 1
@@ -219,7 +217,7 @@ def test_partitions_are_checked(options, why):
 
 
 def test_sources_are_async_generators_that_can_resume():
-    """Every other signature is refused with the reason."""
+    """A source with an invalid signature is rejected with the reason."""
 
     def plain(resume):
         yield 1, 1
@@ -246,7 +244,7 @@ def test_sources_are_async_generators_that_can_resume():
 
 @pytest.mark.asyncio
 async def test_descriptions_say_what_was_declared():
-    """Describe carries kind, labels, limits, partitions and promises."""
+    """A description carries the declared kind, version, limits, partitions and guarantees."""
 
     async def listed():
         return ["b", "a"]
@@ -275,7 +273,7 @@ async def test_descriptions_say_what_was_declared():
 
 @pytest.mark.asyncio
 async def test_partitions_that_turn_out_wrong_are_named():
-    """A function for partitions that gives nonsense is an error with the reason."""
+    """An invalid result of the `partitions` function raises an error with the reason."""
 
     async def reads(partition, resume):
         yield 1, 1
@@ -298,7 +296,7 @@ def test_partials_are_functions_too():
 
 
 def test_objects_with_call_are_refused():
-    """Whether their call is async could not be told for sure."""
+    """A callable object is rejected, because the SDK cannot reliably tell if it is async."""
 
     class Handler:
         async def __call__(self, value):
