@@ -1,5 +1,5 @@
-# Lint and breaking-change rules of the .proto files. A file's folder is the import path of its Python module, so the
-# package does not match the directory; the contract with users' services keeps its short names.
+# Lint and breaking-change rules of the .proto files. A file's directory is the import path of its Python module, so
+# package names do not match directories. The API that users' services implement keeps its short names.
 version: v2
 modules:
   - path: proto

@@ -11,7 +11,7 @@ pytest_plugins = ["harness.servers.plugin"]
 
 # AWS clients that find no credentials must not ask an instance metadata service.
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
-os.environ["no_grpc_proxy"] = "localhost,127.0.0.1"  # noqa: SIM112 - gRPC has it so
+os.environ["no_grpc_proxy"] = "localhost,127.0.0.1"  # noqa: SIM112 - gRPC reads this name
 settings.register_profile("patient", deadline=None)
 settings.register_profile("quick", deadline=None, max_examples=15)
 settings.load_profile("patient")

@@ -1,41 +1,38 @@
-"""What exactly-once costs: beside at-least-once, with checkpoints, and beside Bytewax.
+"""Measure the cost of state, exactly-once delivery and checkpoints, and compare with Bytewax.
 
-    nox -s bench -- checkpoint [PART ...] [--json FILE]      # everything: some 25 minutes
-    nox -s bench -- checkpoint words --quick                 # one part, in a minute or two
+    nox -s bench -- checkpoint [PART ...] [--json FILE]      # all parts: about 25 minutes
+    nox -s bench -- checkpoint words --quick                 # one part: a minute or two
 
-`delivery`: sales without end, a transform that counts those of each product, a sink that writes a
-row for each into SQLite. Records a second, and processor time of all processes for a million:
+`delivery`: a transform counts an endless stream of sales by product, and a sink writes one SQLite
+row per sale. Reports records/s and the CPU time of all processes per million records.
 
-    counted in memory       the transform has a dictionary, the sink inserts rows: after a crash
-                            counts are wrong, and some rows come twice
-    at least once           the transform has a `state`: counts are right, some rows come twice
-    exactly once            the sink has a database, too: nothing is lost or there twice, whoever is
-                            killed
-    ..., saved each 10 s    the same, while `conveyor checkpoint trigger --every 10s` runs
+    counts in a Python dict   after a crash, counts are wrong and rows are duplicated
+    counts in state           after a crash, counts are right and rows are duplicated
+    exactly once              the sink is transactional too; nothing is lost or duplicated
+    ..., a checkpoint every   the same, while `conveyor checkpoint trigger --every` runs
 
-`latency`: milliseconds from a sale in the source until its row can be read in the sink's table,
-with 200 sales a second.
+`latency`: milliseconds from the source until the row is readable, at 200 records/s.
 
-`recovery`: the transform and its sidecar are killed at full load and started again; seconds until
-rows come again that the new process has counted.
+`recovery`: the transform and its sidecar are killed at full load and restarted. Reports the seconds
+until the sink has rows from the new process.
 
-`large`: a state of 1 GiB (`--mebibytes`) in SQLite, and checkpoints in a folder: the first one, one
-after a hundredth of the entries has changed, and going back to either. Seconds of each command, for
-how long the pipeline rests, and the most memory of the command and of the transform. It needs some
-five times the state's size on the disk.
+`large`: checkpoints of 1 GiB (`--mebibytes`) of SQLite state in a directory: the first one, the
+next after 1 % of the entries changed, and a restore of each. Reports each command's duration, how
+long the pipeline is paused, and the peak memory of the command and the transform. It needs about
+five times the state's size on disk.
 
-`words`: lines of text in, how often each word was there out. What was counted survives a crash:
+`words`: a word count whose counts survive a crash.
 
-    Conveyor                three services written with the SDK, and a sidecar. Each call of up to
-                            10,000 lines is committed to disk before it counts as done
-    Bytewax, documented     its word count as its documentation has it, with recovery
-    Bytewax, batches        the same with each batch of 10,000 lines counted at once
+    Conveyor                three SDK services and a sidecar; each call of up to 10,000 lines is
+                            committed to disk before it is acknowledged
+    Bytewax, documented     the word count from its documentation, with recovery
+    Bytewax, batches        the same, counting 10,000 lines at a time
 
-Bytewax is one process, and saves its state each 10 seconds, its default: after a crash it reads
-again what came since, and a sink that is not idempotent has it twice. It is skipped if it is not
-installed; the session installs it.
+Bytewax is one process and saves its state every 10 seconds, its default. After a crash it replays
+the input since then, which duplicates output unless the sink is idempotent. The nox session
+installs it; it is skipped if it is missing.
 
-Roads take turns on the same machine, and figures are medians.
+Variants alternate on the same machine, and figures are medians. See docs/performance.md.
 """
 
 from __future__ import annotations
@@ -62,27 +59,27 @@ from counting.site import Site
 from counting.text import LINE_WORDS, write_text
 
 BENCH = "checkpoint"
-IN_MEMORY, PLAIN, ONCE = "counted in memory", "at least once", "exactly once"
+IN_MEMORY, PLAIN, ONCE = "counts in a Python dict", "counts in state", "exactly once"
 STAGES = {
     IN_MEMORY: (("sales", "plain-count", "plain-rows"), "at-least-once", "plain_rows"),
     PLAIN: (("sales", "count", "plain-rows"), "at-least-once", "plain_rows"),
     ONCE: (("sales", "count", "rows"), "exactly-once", "rows"),
 }
-"""By name: the source, the transform and the sink, what the manifest promises, the sink's table."""
+"""Each variant's services, delivery guarantee and sink table."""
 SAVED_EACH_S = (10, 5, 1)
 PRODUCTS = 10_000
 WARM_UP_S = 3.0
 CALM_RATE = 200
-"""Sales a second where their latency counts."""
+"""Records per second in the latency part."""
 PEER = Path(__file__).with_name("peers") / "bytewax_words.py"
 WAYS = ("documented", "batches")
 TIMEOUT_S = 240.0
 
 
 async def delivery(folder: Path, options: argparse.Namespace) -> list[dict[str, Any]]:
-    """Return the rows of all promises, and of the last with checkpoints."""
+    """Measure each variant, and exactly-once delivery with checkpoints."""
     cases: list[tuple[str, str, int]] = [(promise, promise, 0) for promise in STAGES]
-    cases += [(f"{ONCE}, saved each {each} s", ONCE, each) for each in SAVED_EACH_S]
+    cases += [(f"{ONCE}, a checkpoint every {each} s", ONCE, each) for each in SAVED_EACH_S]
     rates: defaultdict[str, list[float]] = defaultdict(list)
     costs: defaultdict[str, list[float]] = defaultdict(list)
     async with Site(folder) as site:
@@ -93,18 +90,18 @@ async def delivery(folder: Path, options: argparse.Namespace) -> list[dict[str, 
                 costs[case].append(cost)
     found = rates_beside(rates, PLAIN, bench=BENCH)
     for case, values in costs.items():
-        found.append(row(case, "processor time for a million records", "s", values, bench=BENCH))
+        found.append(row(case, "CPU time per million records", "s", values, bench=BENCH))
     return found
 
 
 async def steady(site: Site, promise: str, seconds: float, each: int) -> tuple[float, float]:
-    """Return the rows a second at full load, and seconds of processor time for a million.
+    """Return the rows per second at full load, and the CPU seconds per million rows.
 
     Args:
-        site: Where.
-        promise: One of `STAGES`.
-        seconds: So long it is measured, or until the next multiple of `each`.
-        each: Seconds between checkpoints; 0: there are none.
+        site: The running processes.
+        promise: A key of `STAGES`.
+        seconds: The duration, which is rounded up to a multiple of `each`.
+        each: Seconds between checkpoints, or 0 for none.
     """
     stages, promised, table = STAGES[promise]
     async with contextlib.AsyncExitStack() as stack:
@@ -127,14 +124,14 @@ async def steady(site: Site, promise: str, seconds: float, each: int) -> tuple[f
 
 
 async def large(folder: Path, options: argparse.Namespace) -> list[dict[str, Any]]:
-    """Return the rows of checkpoints of a large state, and of going back to them."""
+    """Measure checkpoints and restores of a large state."""
     async with Site(folder) as site:
         steps = await large_state.measure(site, options.mebibytes, options.value_bytes)
     return [one for case, figures in steps.items() for one in rows_of(case, figures, bench=BENCH)]
 
 
 async def latency(folder: Path, options: argparse.Namespace) -> list[dict[str, Any]]:
-    """Return the rows of how long records take with each promise."""
+    """Measure the latency of each variant."""
     found: defaultdict[tuple[str, str], list[float]] = defaultdict(list)
     async with Site(folder) as site:
         for _ in range(options.runs):
@@ -154,7 +151,7 @@ async def latency(folder: Path, options: argparse.Namespace) -> list[dict[str, A
 
 
 async def recovery(folder: Path, options: argparse.Namespace) -> list[dict[str, Any]]:
-    """Return the row of how long rows stay away when the transform and its sidecar are killed."""
+    """Measure the gap in output after the transform and its sidecar are killed."""
     stages, promised, table = STAGES[ONCE]
     found = []
     async with (
@@ -172,11 +169,11 @@ async def recovery(folder: Path, options: argparse.Namespace) -> list[dict[str, 
                 process.start()
             await site.written_by(killed[0].pid, table)
             found.append(time.monotonic() - began)
-    return [row("killed with kill -9", "until rows come again", "s", found, bench=BENCH)]
+    return [row("killed with kill -9", "until output resumes", "s", found, bench=BENCH)]
 
 
 async def words(folder: Path, options: argparse.Namespace) -> list[dict[str, Any]]:
-    """Return the rows of the word count, ours and that of Bytewax."""
+    """Measure the word count in Conveyor and in Bytewax."""
     rates: defaultdict[str, list[float]] = defaultdict(list)
     installed = importlib.util.find_spec("bytewax") is not None
     if not installed:
@@ -194,7 +191,7 @@ async def words(folder: Path, options: argparse.Namespace) -> list[dict[str, Any
 
 
 async def own_words(site: Site, text: Path, lines: int) -> float:
-    """Return the seconds from `apply` until all totals are written and the pipeline is over."""
+    """Return the seconds from `apply` until the pipeline has completed."""
     site.table.execute("DELETE FROM totals")
     began = time.monotonic()
     stages = ("lines", "words", "word-totals")
@@ -207,7 +204,7 @@ async def own_words(site: Site, text: Path, lines: int) -> float:
 
 
 def bytewax_words(way: str, text: Path, lines: int) -> float:
-    """Return the seconds that Bytewax takes, without its start."""
+    """Return the seconds that Bytewax takes, excluding start-up."""
     with tempfile.TemporaryDirectory() as folder:
         command = [sys.executable, str(PEER), way, str(text), folder]
         done = subprocess.run(
@@ -230,7 +227,7 @@ PARTS: dict[str, Callable[[Path, argparse.Namespace], Awaitable[list[dict[str, A
 
 
 async def measure(parts: Sequence[str], options: argparse.Namespace) -> list[dict[str, Any]]:
-    """Measure some parts, one after the other, and tell each as soon as it is known."""
+    """Run the parts in order, printing each one's results as it finishes."""
     rows = []
     with tempfile.TemporaryDirectory() as folder:
         for part in parts:
@@ -241,24 +238,24 @@ async def measure(parts: Sequence[str], options: argparse.Namespace) -> list[dic
 
 
 def main() -> int:
-    """Measure, tell, save."""
+    """Run the benchmark and return the exit code."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument(
-        "parts", nargs="*", metavar="PART", help=f"of {', '.join(PARTS)}; all if none"
+        "parts", nargs="*", metavar="PART", help=f"Any of {', '.join(PARTS)} (default: all)."
     )
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the rows to this file")
-    parser.add_argument("--quick", action="store_true", help="one run, shorter: for a first look")
-    parser.add_argument("--runs", type=int, help="of each, for medians (default: 3)")
-    parser.add_argument("--seconds", type=float, help="that each rate is measured (default: 20)")
-    parser.add_argument("--lines", type=int, help="of text (default: 2000000)")
-    parser.add_argument("--mebibytes", type=int, help="of the large state (default: 1024)")
-    parser.add_argument("--value-bytes", type=int, default=500, help="of an entry (default: 500)")
+    parser.add_argument("--quick", action="store_true", help="Do one short run.")
+    parser.add_argument("--runs", type=int, help="Runs per variant (default: 3).")
+    parser.add_argument("--seconds", type=float, help="Duration of a run (default: 20).")
+    parser.add_argument("--lines", type=int, help="Lines of text (default: 2000000).")
+    parser.add_argument("--mebibytes", type=int, help="Size of the state (default: 1024).")
+    parser.add_argument("--value-bytes", type=int, default=500, help="Entry size (default: 500).")
     options = parser.parse_args()
     ends_in_order()
     if unknown := set(options.parts) - set(PARTS):
-        parser.error(f"no part {', '.join(sorted(unknown))}; there are {', '.join(PARTS)}")
+        parser.error(f"unknown part {', '.join(sorted(unknown))}; choose from {', '.join(PARTS)}")
     usual = (1, 10.0, 100_000, 100) if options.quick else (3, 20.0, 2_000_000, 1_024)
     for name, value in zip(("runs", "seconds", "lines", "mebibytes"), usual, strict=True):
         if getattr(options, name) is None:

@@ -1,19 +1,19 @@
-"""Gossip in clusters of 10, 100 and 1,000 nodes: how fast news spread, and what a quiet node costs.
+"""Measure gossip's convergence time and idle cost with 10, 100 and 1,000 nodes.
 
     nox -s bench -- control_plane_gossip [--nodes 10 100 1000] [--json FILE]
 
-The nodes are those of production in one process, over a simulated network: 1 ms from node to node
-on average, no losses, simulated time. Processor time is that of this machine, the simulation
-included; so a real node costs its sockets more, and less otherwise.
+Production nodes run in one process on a simulated, lossless network with 1 ms of mean latency and
+simulated time. CPU time is real; it includes the simulation but no socket overhead.
 
-Beside them stands what others have published:
+The output also shows published figures:
 
-* chitchat: the bytes per second that its own tests allow a node, at a gossip interval of 0.3 s
+- chitchat: the bytes per second that its tests allow a node at a gossip interval of 0.3 s
   (quickwit-oss/chitchat, `chitchat/tests/perf_test.rs`, `test_bandwidth_10` and `_100`). There is
   none for 1,000 nodes.
-* memberlist: what Serf's convergence simulator computes for its defaults, three nodes each 0.2 s
-  (hashicorp/serf, `website/source/javascripts/simulator.js`): the time until 99.99 % know, and the
-  most that a node may send and receive. Values and state beyond 1,400 bytes travel otherwise there.
+- memberlist: the results of Serf's convergence simulator for its defaults of three nodes every 0.2
+  s (hashicorp/serf, `website/source/javascripts/simulator.js`): the time to reach 99.99 % of the
+  nodes, and a node's maximum traffic. memberlist sends values and state above 1,400 bytes by other
+  means.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ SIZES = (10, 100, 1_000)
 QUIET_SECONDS = 5
 CHANGES = 3
 UNITS = {
-    "until all know a new node, and it them": "s",
+    "a new node and all others know each other": "s",
     "until all have a value": "s",
     "until all suspect a dead node": "s",
     "sent by a quiet node": "bytes/s",
@@ -55,7 +55,7 @@ MEMBERLIST_SECONDS = {10: 0.8, 100: 1.0, 1_000: 1.2}
 
 
 async def _until(done: Callable[[], bool]) -> float:
-    """Return how many simulated seconds that takes, to 20 ms."""
+    """Return the simulated seconds until `done()` is true, to within 20 ms."""
     loop = asyncio.get_running_loop()
     began = loop.time()
     while not done():
@@ -78,7 +78,7 @@ async def _measure(size: int, chance: random.Random) -> Figures:
     await asyncio.sleep(5)
     await nodes[0].start()
     figures = {
-        "until all know a new node, and it them": await _until(
+        "a new node and all others know each other": await _until(
             lambda: (
                 len(nodes[0].members.value) == size - 1
                 and all(nodes[0].info.node_id in node.gossip.nodes for node in nodes)
@@ -104,7 +104,7 @@ async def _measure(size: int, chance: random.Random) -> Figures:
 
 
 def _introduce(nodes: list[GossipNode]) -> None:
-    """Let all know all, as if they had run for long."""
+    """Make all nodes know each other, as in a long-running cluster."""
     selves = [node.gossip.me for node in nodes]
     updates = [
         Update(*me.progress[:3], 0, me.values.version, 0, list(me.values.entries.values()))
@@ -112,7 +112,7 @@ def _introduce(nodes: list[GossipNode]) -> None:
     ]
     for node in nodes:
         node.gossip.receive(Delta(updates), asyncio.get_running_loop().time())
-        node.gossip.news()  # it is none
+        node.gossip.news()  # Discard the resulting events.
 
 
 async def _spread(nodes: list[GossipNode], key: str) -> float:
@@ -143,7 +143,7 @@ def run(sizes: tuple[int, ...] = SIZES) -> Rows:
 
 
 def table(rows: Rows) -> str:
-    """Return the figures for people, beside the published ones."""
+    """Format the figures as a table, together with the published ones."""
     sizes = list(dict.fromkeys(one["case"] for one in rows))
     found = {(one["metric"], one["case"]): one["median"] for one in rows}
     lines = {

@@ -1,8 +1,7 @@
-"""How fast one node reads a table of another, beside Arrow Flight in the same run.
+"""Compare the throughput of remote scans with Arrow Flight.
 
-Both serve the same table from memory, in a process of their own, over a loopback connection in the
-clear; the reader looks at every batch and keeps none. They take turns, so that what else the
-machine does meets both.
+Each server runs in its own process and serves the same in-memory table over plaintext loopback. The
+reader visits every batch and keeps none. Runs alternate, so that background load affects both.
 
     nox -s bench -- control_plane_scan [--megabytes 256] [--runs 5] [--json FILE]
 """
@@ -47,7 +46,7 @@ def numbers(megabytes: int) -> pa.Table:
 
 
 def letters(megabytes: int) -> pa.Table:
-    """Rows like those of dead letters: names, a reason, a time."""
+    """Rows shaped like dead letters: a name, a reason, a count and a time."""
     rows = range(ROWS_OF_A_BATCH)
     batch = pa.record_batch(
         {
@@ -183,7 +182,7 @@ def main() -> None:
         return
     rows = measure(arguments.megabytes, arguments.runs)
     for row in rows:
-        print(f"{row['case']:20} {row['median']:8.1f} {row['unit']}   {row['ratio']:.2f} of Flight")
+        print(f"{row['case']:20} {row['median']:8.1f} {row['unit']}   {row['ratio']:.2f} x Flight")
     if arguments.json:
         arguments.json.write_text(json.dumps(rows, indent=2) + "\n")
 

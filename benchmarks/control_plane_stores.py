@@ -1,11 +1,10 @@
-"""Stores of the control plane and the leader lease on them: creations a second, take-over times.
+"""Measure object creation in conveyor-control's stores, and leader lease failover.
 
     python benchmarks/control_plane_stores.py [--json FILE] [--runs 5] [--seconds 0.5]
 
-Creations have a peer on the same medium in the same run as their baseline: obstore's local store,
-which does not flush, beside our directory; boto3 beside our bucket, both against MinIO on
-loopback; the Raft node itself beside the store on it. The baseline of a take-over is the time
-within which the lease's rhythm promises one.
+Each store's baseline uses the same medium in the same run: obstore's local store (which does not
+flush) for the directory, boto3 for S3 (both against MinIO on loopback), and bare proposals for
+Raft. The baseline for failover is the bound that the lease settings guarantee.
 """
 
 from __future__ import annotations
@@ -52,7 +51,7 @@ Rows = list[dict[str, Any]]
 
 
 async def rate(create: Create, seconds: float) -> float:
-    """Return how many objects a second are created, with some calls in flight."""
+    """Return the objects created per second, with `IN_FLIGHT` concurrent calls."""
     numbers, began = count(), time.perf_counter()
     prefix = f"run-{began}"
 
@@ -68,13 +67,13 @@ async def rate(create: Create, seconds: float) -> float:
 
 
 def of(store: ControlStore) -> Create:
-    """Return what creates an object in a store."""
+    """Return a function that creates an object in a store."""
     return lambda key: store.create(key, BODY)
 
 
 @contextmanager
 def s3() -> Iterator[tuple[Create, Create]]:
-    """Start an S3-compatible server; yield our way to create objects there, and boto3's."""
+    """Start MinIO, and yield create functions for our store and for boto3."""
     os.environ |= CREDENTIALS
     with minio() as server, closing(server.client()) as client:
         server.make_bucket("control")
@@ -88,7 +87,7 @@ def s3() -> Iterator[tuple[Create, Create]]:
 
 @asynccontextmanager
 async def backends(folder: Path) -> AsyncIterator[dict[str, tuple[Create, Create | None]]]:
-    """Yield what creates objects in each backend, and in its peer."""
+    """Yield the create functions of each backend and its baseline."""
     obstore_directory = BucketStore(LocalStore(folder / "obstore", mkdir=True))
     with s3() as (ours, boto):
         async with memory_cluster(3, KeyValueStateMachine) as nodes:
@@ -105,7 +104,7 @@ async def backends(folder: Path) -> AsyncIterator[dict[str, tuple[Create, Create
 
 
 async def creations(folder: Path, runs: int, seconds: float) -> Rows:
-    """Measure each backend and its peer in turns."""
+    """Measure each backend and its baseline in alternating runs."""
     rows = []
     async with backends(folder) as found:
         for name, (ours, peer) in found.items():
@@ -120,7 +119,7 @@ async def creations(folder: Path, runs: int, seconds: float) -> Rows:
 
 
 async def take_over(folder: Path, *, hands_over: bool) -> float:
-    """Return how long nobody leads after a leader has died, or handed over."""
+    """Return the seconds without a leader after the leader dies or releases the lease."""
     store = DirectoryStore(folder)
     managers = [
         LeaderLeaseManager(LeaderLeaseStore(store, 1_000), NodeId(node), RHYTHM) for node in (1, 2)
@@ -145,7 +144,7 @@ async def take_over(folder: Path, *, hands_over: bool) -> float:
 
 
 async def leadership(folder: Path, runs: int) -> Rows:
-    """Measure take-overs on a directory."""
+    """Measure failover on a directory store."""
     promised = RHYTHM.renew_interval + RHYTHM.ttl * (1 + RHYTHM.clock_error)
     cases = {
         "a leader dies": (False, promised),
@@ -163,11 +162,11 @@ async def leadership(folder: Path, runs: int) -> Rows:
 
 
 async def main() -> None:
-    """Measure and tell."""
+    """Run the benchmark."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the rows to this file")
-    parser.add_argument("--runs", type=int, default=5, help="of each case (%(default)s)")
-    parser.add_argument("--seconds", type=float, default=0.5, help="of each run (%(default)s)")
+    parser.add_argument("--runs", type=int, default=5, help="Runs per case (%(default)s).")
+    parser.add_argument("--seconds", type=float, default=0.5, help="Run length (%(default)s).")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
         rows = await creations(Path(folder), options.runs, options.seconds)

@@ -1,21 +1,24 @@
-"""The data plane: source → sidecar → transform → sidecar → sink, and what others do in its place.
+"""Benchmark the data plane (source → sidecar → transform → sidecar → sink) against proxies.
 
     nox -s bench -- dataplane [--json FILE] [--quick] [--part PART ...] [--frames N ...]
         [--record-bytes N ...] [--services plain|sdk ...] [--goals] [--runs N] [--beside COMMIT]
 
-Parts: `speed` (records/s, age of frames at the sink, processor time of every process), `latency`
-(single records, one at a time), `memory` (sidecars before a sink that never answers) and `tls` (the
-first two with the hop between two machines encrypted, beside the same in the clear). Roads: the
-services push to each other directly, over gRPC and over the stream carrier, or through bare grpcio
-proxies, nginx, HAProxy and Envoy; or sidecars carry the records, at least once and with the ledger
-on, over each carrier; with `--beside` those of an earlier commit do so, too. All that with plain
-gRPC services, and with services that have every record in hand (sidecars: written with our SDK).
-The roads take turns on the same machine, so their ratios mean something where the figures do not.
+Parts:
 
-Everything together takes long; `memory`, `latency`, `tls`, or `speed` with one kind of services,
-one size of records and two of frames, stays within five minutes on a quiet machine. `--goals` takes
-a quarter of an hour for every load that has something to reach.
-`docs/internals/data-plane-performance.md` says how to read the results.
+    speed     throughput, latency under load, and the CPU time of each process
+    latency   single records, one at a time
+    memory    the sidecars' memory with a sink that never responds
+    tls       speed and latency with an encrypted hop, compared with plaintext
+
+Variants: direct connections over gRPC or the stream transport; grpcio, nginx, HAProxy and Envoy
+proxies; and Conveyor over each transport, with at-least-once delivery and the ledger enabled.
+`--beside` adds an earlier commit's sidecars. Each variant runs with plain gRPC services and with
+services that decode every record. Variants alternate on the same machine, so compare ratios rather
+than absolute figures.
+
+On a quiet machine, `memory`, `latency` and `tls` each take under five minutes, as does `speed` with
+one kind of service, one record size and two frame sizes. `--goals` takes about 15 minutes.
+docs/performance.md explains the results.
 """
 
 from __future__ import annotations
@@ -42,18 +45,20 @@ from rich.console import Console
 
 PARTS = ("speed", "latency", "memory", "tls")
 COUNTS = {1: 4_000, 100: 200_000, 500: 1_000_000, 1_000: 1_000_000}
-"""Records of one run by frame size: some seconds through sidecars. Large ones, and those that SDK
-services have in hand, take longer: of them half."""
+"""Records per run by frame size, enough for a few seconds through sidecars.
+
+Runs with large records or SDK services are slower, and use half as many.
+"""
 RECORD_BYTES = (200, 1_024)
 WITH_GOALS = (
     *((services, 200, 500) for services in SERVICES),
     *(("plain", 1_024, frame) for frame in (1, 100, 1_000)),
 )
-"""The loads of `speed` that have something to reach: services, bytes of a record, frame size."""
+"""The `speed` loads that have goals, as (services, record bytes, frame size)."""
 SINGLE = Load(frame=1, record_bytes=200, count=200, interval_ms=10)
 BETWEEN_MACHINES = Load(frame=500, record_bytes=200, count=500_000)
 ENCRYPTED_RUNS = 3
-"""At most: there are twice as many roads, and the whole part shall take less than five minutes."""
+"""A cap that keeps the `tls` part, with its doubled variants, under five minutes."""
 STUCK = Load(frame=500, record_bytes=1_024, count=100_000_000)
 STUCK_S = 80.0
 SAMPLE_S = 0.25
@@ -65,7 +70,7 @@ if not console.is_terminal:
 
 
 async def speed(site: Site, results: Results, load: Load, runs: int, part: str = "speed") -> None:
-    """Let the roads take turns with one load; the first turn only warms them up."""
+    """Run one load through each variant in turn. The first round is a warm-up."""
     for turn in range(runs + 1):
         for road in site.roads_of(load):
             report = site.report()
@@ -84,7 +89,7 @@ async def speed(site: Site, results: Results, load: Load, runs: int, part: str =
 async def latency(
     site: Site, results: Results, load: Load, runs: int, part: str = "latency"
 ) -> None:
-    """Send single records, each long after the last."""
+    """Measure the latency of single records."""
     async with wakeups(site.report()) as chain:
         for turn in range(runs + 1):
             ages_ms = await chain.ages_ms(load.record_bytes, load.count, load.interval_ms)
@@ -100,7 +105,7 @@ async def latency(
 
 
 async def memory(site: Site, results: Results, seconds: float) -> None:
-    """Watch the sidecars of each carrier before a sink that never answers."""
+    """Measure the sidecars' memory on each transport, with a sink that never responds."""
     for road in site.roads_of(STUCK):
         assert isinstance(road, SidecarRoad)
         report = site.report()
@@ -117,14 +122,14 @@ async def memory(site: Site, results: Results, seconds: float) -> None:
             early, late = taken[half : half + half // 4], taken[-(half // 4) :]
             growth = sum(late) / len(late) - sum(early) / len(early)
             between_s = (half - half // 4) * SAMPLE_S
-            case = f"{road.name}, the {name} one"
+            case = f"{road.name}, {name} sidecar"
             results.add("memory", label(STUCK), case, "memory", max(taken))
             results.add("memory", label(STUCK), case, "growth", growth / between_s * 60)
         console.print(f"stuck sink: {road.name}")
 
 
 async def encrypted(site: Site, results: Results, runs: int, less: int) -> None:
-    """Let the roads with an encrypted hop take turns with the same ones in the clear."""
+    """Measure each variant with an encrypted hop and in plaintext, in alternating runs."""
     try:
         network_address()
     except LookupError as error:
@@ -141,7 +146,7 @@ async def encrypted(site: Site, results: Results, runs: int, less: int) -> None:
 
 
 def resident_bytes(pid: int) -> int:
-    """Return the memory that a process has in use."""
+    """Return a process's resident memory."""
     for line in Path(f"/proc/{pid}/status").read_text().splitlines():
         if line.startswith("VmRSS:"):
             return int(line.split()[1]) * 1024
@@ -153,7 +158,8 @@ async def measure(options: argparse.Namespace, results: Results, beside: Earlier
     runs = options.runs or (2 if options.quick else 5)
     less = 10 if options.quick else 1
     with tempfile.TemporaryDirectory() as folder:
-        if "memory" in options.part:  # in processes of its own: others have used memory before
+        # Use fresh processes, whose memory no other part has inflated.
+        if "memory" in options.part:
             async with AsyncExitStack() as stack:
                 site = Site(Path(folder) / "memory", stack)
                 await site.add_sidecars()
@@ -185,7 +191,7 @@ def speed_loads(options: argparse.Namespace, less: int) -> Iterator[Load]:
 
 
 def arguments() -> argparse.Namespace:
-    """Return what the command line says."""
+    """Parse the command line."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
@@ -196,8 +202,8 @@ def arguments() -> argparse.Namespace:
         "--record-bytes", nargs="+", type=int, choices=RECORD_BYTES, default=RECORD_BYTES
     )
     parser.add_argument("--services", nargs="+", choices=SERVICES, default=SERVICES)
-    parser.add_argument("--goals", action="store_true", help="only what has something to reach")
-    parser.add_argument("--runs", type=int, help="of each road, for medians; 5, quickly 2")
+    parser.add_argument("--goals", action="store_true", help="Run only loads that have goals.")
+    parser.add_argument("--runs", type=int, help="Runs per variant (default: 5; --quick: 2).")
     parser.add_argument("--quick", action="store_true", help="a tenth of the records, two runs")
     parser.add_argument("--beside", metavar="COMMIT", help="measure that commit's sidecars, too")
     parser.add_argument("--profile", type=Path, help="write the near gRPC sidecar's cProfile here")
@@ -205,7 +211,7 @@ def arguments() -> argparse.Namespace:
 
 
 def report(results: Results) -> None:
-    """Print the tables, which goals are reached, and what is missing."""
+    """Print the tables, the goals and the skipped variants."""
     for title, table in results.tables():
         console.print(title, table)
     for goal in goals(results):
@@ -222,7 +228,7 @@ def main() -> int:
     results = Results()
     try:
         asyncio.run(measure(options, results, beside))
-    finally:  # what was measured before something failed is still worth having
+    finally:  # Report partial results after a failure.
         report(results)
         if options.json:
             text = json.dumps(results.rows(), indent=2) + "\n"

@@ -1,16 +1,16 @@
-"""Records a second from a source through a transform to a sink, beside other tools for the job.
+"""Compare the throughput of a source, a transform and a sink with other tools.
 
     nox -s bench -- dataplane_peers [--json FILE] [--count 200000] [--runs 3]
 
-What each of them does for a record is not the same, so a row says what a user gets, and no more:
+The tools give different guarantees:
 
-    Conveyor         three services written with the SDK, two sidecars; at least once, end to end
-    Bytewax          one process, one worker; nothing is kept
-    Apache Beam      its runner in one process; nothing is kept
-    NATS JetStream   three processes and a server that stores each record on disk, twice
+    Conveyor         three SDK services and two sidecars; at least once, end to end
+    Bytewax          one process, one worker; no recovery
+    Apache Beam      the in-process runner; no recovery
+    NATS JetStream   three processes and a server that stores each record on disk twice
 
-Records have 200 bytes, and each is a value that Python code has in hand. Who is not installed is
-skipped: Bytewax and Beam are installed with the session, NATS with `apt-get install nats-server`.
+Each record has 200 bytes and is handled as a Python value. Missing tools are skipped. The nox
+session installs Bytewax and Beam; install NATS with `apt-get install nats-server`.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ TIMEOUT_S = 300.0
 
 
 def run(script: str, *arguments: object) -> float:
-    """Run a chain in one process; return its records a second."""
+    """Run a single-process chain, and return its duration in seconds."""
     command = [sys.executable, str(HERE / script), *map(str, arguments)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
     if done.returncode:
@@ -51,17 +51,17 @@ def run(script: str, *arguments: object) -> float:
 
 
 def bytewax(count: int) -> float:
-    """One worker with the whole chain."""
+    """Return the records per second of one Bytewax worker."""
     return count / run("bytewax_chain.py", count, RECORD_BYTES)
 
 
 def beam(count: int) -> float:
-    """A fifth of the records: it takes its time."""
+    """Return Beam's records per second, using a fifth of the records because it is slow."""
     return count / 5 / run("beam_chain.py", count // 5, RECORD_BYTES)
 
 
 def jetstream(count: int) -> float:
-    """A tenth of the records, through a server of its own."""
+    """Return JetStream's records per second, using a tenth of the records."""
     count //= 10
     (port,) = free_ports(1)
     words = (f"nats://127.0.0.1:{port}", str(count), str(RECORD_BYTES))
@@ -94,11 +94,11 @@ PEERS: dict[str, tuple[Callable[[int], float], Callable[[], object]]] = {
         lambda: importlib.util.find_spec("nats") and shutil.which("nats-server"),
     ),
 }
-"""By name: what measures it, and whether it is there."""
+"""For each tool, a function that measures it and one that checks that it is installed."""
 
 
 async def conveyor(count: int, runs: int) -> list[float]:
-    """Return the records a second of each run, after one that only warms up."""
+    """Return the records per second of each run, after a warm-up run."""
     rates = []
     with tempfile.TemporaryDirectory() as folder:
         async with AsyncExitStack() as stack:
@@ -114,13 +114,13 @@ async def conveyor(count: int, runs: int) -> list[float]:
 
 
 def main() -> int:
-    """Measure all that are there; return the exit code."""
+    """Measure the installed tools, and return the exit code."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the rows to this file")
     parser.add_argument("--count", type=int, default=200_000, help="records (default: 200000)")
-    parser.add_argument("--runs", type=int, default=3, help="of each, for medians (default: 3)")
+    parser.add_argument("--runs", type=int, default=3, help="Runs per tool (default: 3).")
     options = parser.parse_args()
     ends_in_order()
     rates = {"Conveyor": asyncio.run(conveyor(options.count, options.runs))}

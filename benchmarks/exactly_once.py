@@ -1,13 +1,13 @@
-"""What it costs a sink to write each record exactly once, in processor time for a record.
+"""Measure the CPU time per record that exactly-once writes add to a sink.
 
     nox -s bench -- exactly_once [--records 100000] [--runs 5] [--json FILE]
 
-Each sink gets the same calls of 2,000 records and inserts a row for each into SQLite. They take
-turns.
+The sinks alternate. Each gets the same calls of 2,000 records and inserts one SQLite row per
+record.
 
-    nothing            plain rows: after a crash some come twice
-    a key of its own   rows with the record's lineage as their key
-    a database         `@sink(database=...)`: plain rows, each of them once
+    nothing            plain inserts; a crash duplicates rows
+    a key of its own   inserts with the record ID as the primary key
+    a database         `@sink(database=...)`: plain inserts, exactly once
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ def sinks(folder: Path) -> dict[str, Sink]:
 
 
 def calls_of(run: int, records: int) -> list[SinkRequest]:
-    """Return the calls of one run; no record is in another run."""
+    """Return the calls of one run. Record IDs are unique across runs."""
     origin, call = Origin("bench", "orders", str(run)), record_pb2.Call(pipeline="bench", stage="s")
     calls = []
     for first in range(0, records, CALL_RECORDS):
@@ -95,11 +95,11 @@ async def measure(records: int, runs: int) -> dict[str, list[float]]:
 
 
 def main() -> int:
-    """Measure, and tell."""
+    """Run the benchmark and return the exit code."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--records", type=int, default=100_000, help="of each run")
+    parser.add_argument("--records", type=int, default=100_000, help="Records per run.")
     parser.add_argument("--runs", type=int, default=5)
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the rows to this file")
     options = parser.parse_args()

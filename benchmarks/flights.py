@@ -1,10 +1,10 @@
-"""The demo of real flights, with its kills: how many records a second reach the warehouse.
+"""Measure the throughput of the flights demo, including its process kills.
 
     nox -s bench -- flights [--json FILE] [--runs N] [--beside COMMIT]
 
-Runs `examples/flights/demo.py`: three routers, five services with a sidecar each, and a router, a
-service and a sidecar that are killed on the way. With `--beside`, the same demo of an earlier
-commit takes turns with it, and gives the ratio.
+Runs `examples/flights/demo.py`: three routers and five services with a sidecar each. A router, a
+service and a sidecar are killed during the run. With `--beside`, runs alternate with an earlier
+commit's demo, which is the baseline.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ def records_per_second(python: str, root: Path, archive: Path | None) -> float:
 
 
 def main() -> int:
-    """Let the trees take turns, print and save; return the exit code."""
+    """Run the demo of each source tree in turn, and return the exit code."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the rows to this file")
-    parser.add_argument("--runs", type=int, default=3, help="of each; the median counts")
+    parser.add_argument("--runs", type=int, default=3, help="Runs per commit.")
     parser.add_argument("--beside", metavar="COMMIT", help="run that commit's demo, too")
-    parser.add_argument("--archive", type=Path, help="the flights, if they are at hand")
+    parser.add_argument("--archive", type=Path, help="A local copy of the flights archive.")
     options = parser.parse_args()
     trees = {"today": (sys.executable, ROOT)}
     if options.beside:

@@ -1,14 +1,14 @@
-"""Hold today's packages to what every release offered, or keep what this one offers.
+"""Check compatibility with every recorded release, or record a new release.
 
-    python tools/compat.py               compare, and say of each break how to mend it
-    python tools/compat.py record NAME   keep the release NAME in `released/NAME`
+    python tools/compat.py               list each breaking change and how to fix it
+    python tools/compat.py record NAME   record the release NAME in `released/NAME`
 
-Compared are Python names and signatures (by griffe), protocols (by buf), flags, variables, keys,
-exit codes, events and metrics. What a release stored is opened by
-`integration-tests/test_released*.py`; `nox -s compat` does both.
+The check covers Python names and signatures (with griffe), protocols (with buf), flags, environment
+variables, YAML keys, exit codes, events and metrics. Stored data is checked by
+`integration-tests/test_released*.py`. `nox -s compat` runs both.
 
-To record another checkout, run this script with the Python of that checkout's environment and
-name the checkout with `--root`.
+To record another checkout, run this script with the Python of that checkout's environment, and pass
+the checkout as `--root`.
 """
 
 from __future__ import annotations
@@ -24,14 +24,16 @@ ROOT = Path(__file__).resolve().parents[1]
 
 
 def main() -> int:
-    """Do what the command line says; return the exit code."""
+    """Run the command and return the exit code."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--root", type=Path, default=ROOT, help="another checkout")
+    parser.add_argument(
+        "--root", type=Path, default=ROOT, help="The checkout to use (default: this one)."
+    )
     commands = parser.add_subparsers(dest="command")
-    record = commands.add_parser("record", help="keep what a release offers and stores")
-    record.add_argument("name", help="its commit or version")
+    record = commands.add_parser("record", help="Record a release's interfaces and stored data.")
+    record.add_argument("name", help="The release's commit or version.")
     given = parser.parse_args()
     if given.command == "record":
         release.record(given.root, release.RELEASED / given.name)

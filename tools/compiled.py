@@ -1,13 +1,13 @@
-"""Make a compiled copy of conveyor-raft's simulator, for runs of many thousands of seeds.
+"""Build a compiled copy of conveyor-raft's simulator, for runs of many thousands of seeds.
 
-    python tools/compiled.py FOLDER
-    PYTHONPATH=FOLDER python -m conveyor_raft.testing.simulator --seeds 20000
+    python tools/compiled.py DIRECTORY
+    PYTHONPATH=DIRECTORY python -m conveyor_raft.testing.simulator --seeds 20000
 
-mypyc compiles the core, and what the simulator does for each event, from the very sources; a seed
-then takes a third of its time. The copy is used only if it does what the sources do: the first
-seeds must have the same digests in both. What is published stays plain Python.
+mypyc compiles the core and the simulator's per-event code from the unmodified sources. A seed then
+takes a third of the time. To verify the copy, the first seeds must produce the same digests with
+and without compilation. The published package stays pure Python.
 
-mypyc needs a C compiler and takes some two minutes.
+mypyc needs a C compiler and takes about two minutes.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 PACKAGE = "conveyor_raft"
-# All of the core but this: mypyc drops the `__slots__` that it asks for.
+# These core modules are not compiled, because mypyc drops the `__slots__` that they need.
 PLAIN = {"__init__", "options"}
 HOT = [
     *("agreed", "clients", "configurations", "disk", "elections", "faults", "histories", "hosted"),
@@ -49,10 +49,10 @@ def compile_copy(folder: Path) -> None:
 
 
 def digest(seed: int, folder: Path | None = None) -> str:
-    """Return the last line of a seed's run: its events and their digest."""
+    """Run a seed and return its last line of output: the event count and the digest."""
     environment = {**os.environ, "PYTHONPATH": str(folder or "")}
     command = [sys.executable, "-m", f"{PACKAGE}.testing.simulator", "--seed", str(seed)]
-    with tempfile.TemporaryDirectory() as elsewhere:  # the sources must not come from here
+    with tempfile.TemporaryDirectory() as elsewhere:  # Do not import from the working directory.
         run = subprocess.run(
             command, cwd=elsewhere, env=environment, capture_output=True, text=True, check=True
         )
@@ -60,17 +60,19 @@ def digest(seed: int, folder: Path | None = None) -> str:
 
 
 def main() -> None:
-    """Compile, compare, say what to do."""
+    """Compile the copy and check that it behaves like the sources."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("folder", type=Path, help="is replaced by the copy")
+    parser.add_argument(
+        "folder", type=Path, help="The output directory. Its contents are replaced."
+    )
     folder = parser.parse_args().folder.resolve()
     compile_copy(folder)
     for seed in range(SEEDS):
         if digest(seed) != digest(seed, folder):
-            sys.exit(f"seed {seed} runs differently when compiled: the copy proves nothing")
-    print(f"compiled; {SEEDS} seeds run as they do in Python")
+            sys.exit(f"seed {seed} behaves differently when compiled; do not use this copy")
+    print(f"compiled; {SEEDS} seeds behave as they do in pure Python")
 
 
 if __name__ == "__main__":

@@ -1,12 +1,11 @@
-"""Does the suite find bugs? Known ones are planted, and each must be found.
+"""Mutation testing: apply known bugs and check that the test suite detects each one.
 
     python tools/mutants.py [--package conveyor_sidecar] [WORD...]
 
-Prints a table: what was planted, what found it (a rule of the simulator after so many seeds, or a
-test), and how long that took; which bug is hunted at the moment stands on the standard error. With
-`--markdown FILE` the table is kept in a file, too, as it grows; `--resume` takes from that file
-what an interrupted run has found already. A bug that lives is a hole in the suite, to be closed
-there. `planted_bugs` describes the patches.
+The output is a table of each mutant, what detected it (a simulator invariant or a test), and how
+long that took. Progress goes to standard error. `--markdown FILE` also saves the table after each
+mutant, and `--resume` skips the mutants that the file lists as detected. A surviving mutant shows a
+gap in the test suite. `planted_bugs` describes the patch format.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ _FOUND_ROW = re.compile(r"^\| (.+?) \| (?:\d+ seeds?|a test) \| .* \| \d+ \|$")
 
 
 def describe(bug: PlantedBug, find: Find | None, seeds: int, seconds: float) -> str:
-    """Return the bug's row of the table."""
+    """Return the mutant's table row."""
     if find is None:
         where = "these tests" if bug.tests else seeds
         return f"| {bug.name} | **ALIVE** | not in {where} | {seconds:.0f} |"
@@ -45,29 +44,33 @@ def describe(bug: PlantedBug, find: Find | None, seeds: int, seconds: float) -> 
 
 def _arguments(argv: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python tools/mutants.py")
-    parser.add_argument("words", nargs="*", help="only bugs whose names hold one of these")
-    parser.add_argument("--package", default="conveyor_raft", help="whose bugs (%(default)s)")
-    parser.add_argument("--seeds", type=int, default=2_000, help="give up after so many seeds")
-    parser.add_argument("--events", type=int, help="events of each seed, where it has that option")
+    parser.add_argument("words", nargs="*", help="Run only mutants whose names contain a word.")
+    parser.add_argument("--package", default="conveyor_raft", help="The package (%(default)s).")
+    parser.add_argument("--seeds", type=int, default=2_000, help="The maximum seeds per mutant.")
+    parser.add_argument("--events", type=int, help="Events per seed, if the simulator supports it.")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes")
-    parser.add_argument("--markdown", type=Path, metavar="FILE", help="keep the table here, too")
     parser.add_argument(
-        "--resume", action="store_true", help="do not hunt again what that file says was found"
+        "--markdown", type=Path, metavar="FILE", help="Also write the table to this file."
     )
-    parser.add_argument("--tests", type=Path, help="where its tests are (packages/NAME/tests)")
+    parser.add_argument(
+        "--resume",
+        action="store_true",
+        help="Skip mutants that the Markdown file lists as detected.",
+    )
+    parser.add_argument("--tests", type=Path, help="The test directory (packages/NAME/tests).")
     arguments = parser.parse_args(argv)
     if arguments.tests is None:
         arguments.tests = Path("packages", arguments.package.replace("_", "-"), "tests")
     if arguments.resume and arguments.markdown is None:
-        parser.error("--resume needs the file of --markdown")
+        parser.error("--resume requires --markdown")
     return arguments
 
 
 class Hunt:
-    """One run of the command. `rows` are what is known of the bugs so far, by their names."""
+    """One run of the command. `rows` maps each finished mutant's name to its table row."""
 
     def __init__(self, arguments: argparse.Namespace) -> None:
-        """Begin with the rows of an earlier run, or with none."""
+        """Start with the rows of an earlier run if resuming."""
         self.bugs = read_bugs(package=_folder(arguments.package))
         self.wanted = list(select(self.bugs, arguments.words))
         self.rows = found_rows(arguments.markdown) if arguments.resume else {}
@@ -77,7 +80,7 @@ class Hunt:
         self._lock = threading.Lock()
 
     def search(self, bug: PlantedBug) -> str:
-        """Return the bug's row, after hunting for it if there is none yet."""
+        """Return the mutant's row, running the mutant unless it already has one."""
         with self._lock:
             self._begun += 1
             known = self.rows.get(bug.name)
@@ -110,7 +113,7 @@ class Hunt:
         except (ValueError, RuntimeError, SyntaxError) as error:
             verdict, why = "NOT PLANTED", str(error).replace("\n", " ")
         except subprocess.TimeoutExpired:
-            verdict, why = "ENDLESS", "the patched code does not come to an end"
+            verdict, why = "ENDLESS", "the patched code does not terminate"
         else:
             seconds = time.monotonic() - started
             return find is not None, describe(bug, find, arguments.seeds, seconds)
@@ -122,13 +125,13 @@ def _folder(package: str) -> Path:
 
 
 def found_rows(file: Path) -> dict[str, str]:
-    """Return the rows of a table's file that say that a bug was found, by the bugs' names."""
+    """Return the rows of the detected mutants in a saved table, by mutant name."""
     lines = file.read_text().splitlines() if file.exists() else []
     return {match[1]: match[0] for line in lines if (match := _FOUND_ROW.match(line))}
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Hunt all bugs; return 1 if one lives or cannot be planted."""
+    """Run the mutants; return 1 if any survives or cannot be applied."""
     arguments = _arguments(argv)
     started = time.monotonic()
     hunting = Hunt(arguments)
@@ -138,7 +141,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             print(row, flush=True)
     minutes = (time.monotonic() - started) / 60
     bugs = len(hunting.wanted)
-    print(f"\n{bugs - hunting.unfound} of {bugs} planted bugs found in {minutes:.1f} minutes")
+    print(f"\n{bugs - hunting.unfound} of {bugs} mutants found in {minutes:.1f} minutes")
     return 1 if hunting.unfound else 0
 
 

@@ -1,7 +1,7 @@
-"""Planted bugs: deliberate faults, kept as text patches and applied to a copy of the package.
+"""Mutants: deliberate bugs, stored as text patches and applied to a copy of the package.
 
-What for: a suite that lets a known bug live proves nothing about the code that it praises. The
-shipped code has no switches for this; a patch is text in `tests/mutants/planted` of a package:
+They measure whether the test suite detects bugs. The shipped code has no switches for them. Each
+patch is a paragraph of a text file in the package's `tests/mutants/planted`:
 
     the name of the bug, a sentence                          (then, until the next empty line:)
     in core/ballot.py
@@ -9,18 +9,17 @@ shipped code has no switches for this; a patch is text in `tests/mutants/planted
     -    replica.promise(message.sender, VoteReply(granted))
     +    replica.send(message.sender, VoteReply(granted))
 
-Where a simulator has scenarios, `found by simulation of barrier_rounds` plays only that one.
+If the simulator has scenarios, `found by simulation of barrier_rounds` runs only that one.
 A path such as `in sidecar_harness/router.py` patches the package's test harness instead.
 
-Any package can have such patches if it has a simulator, `testing/simulator.py`: one that runs
-`--seeds N --jobs 1 --stop`, says `seed 17 after 812 events: which rule` of the first seed that
-breaks one, and replays it with `--seed 17`.
+A package can have mutants if it has a simulator in `testing/simulator.py`. The simulator must
+accept `--seeds N --jobs 1 --stop`, print `seed 17 after 812 events: INVARIANT` for the first seed
+that violates an invariant, and replay that seed with `--seed 17`.
 
-Lines that begin with `-` are replaced by those that begin with `+`; lines that begin with a blank
-stay and only say where. The old lines must stand exactly once in the module, and the new ones must
-be Python that runs: a patch that fails by itself (a name that does not exist, a key that is
-missing) is no find, because no rule has found it, and neither is a seed that fails without the
-patch.
+Lines that start with `-` are replaced by those that start with `+`. Lines that start with a space
+are context. The old lines must occur exactly once in the module, and the new ones must be working
+Python. A mutant does not count as detected if it merely crashes (on an undefined name or a missing
+key, for example), or if the seed also fails without the patch.
 """
 
 from __future__ import annotations
@@ -51,11 +50,16 @@ _SECONDS_MAX = 1_800
 
 
 class PlantedBug(NamedTuple):
-    """One bug. `old` stands exactly once in `module`, a path within the package.
+    """One mutant.
 
-    `tests` are the paths of the tests that find it, within the folder of the package's tests; empty
-    where the simulator must, in `scenario` if it has several. `area` is the first line of its file,
-    `package` the folder of the package.
+    Attributes:
+        module: The path of the patched module within the package.
+        tests: The tests that must detect it, relative to the package's test directory. Empty if the
+            simulator must detect it.
+        old: The replaced text, which occurs exactly once in the module.
+        area: The first line of the patch file.
+        package: The package's directory.
+        scenario: The simulator scenario to run, if there are several.
     """
 
     name: str
@@ -63,13 +67,13 @@ class PlantedBug(NamedTuple):
     tests: tuple[str, ...]
     old: str
     new: str
-    area: str = "Planted bugs"
+    area: str = "Mutants"
     package: Path = _PACKAGE
     scenario: str = ""
 
 
 class Find(NamedTuple):
-    """How a bug was found; `seeds` is 0 where a test found it."""
+    """How a mutant was detected. `seeds` is 0 if a test detected it."""
 
     seeds: int
     events: int
@@ -78,10 +82,10 @@ class Find(NamedTuple):
 
 
 def read_bugs(folder: Path | None = None, package: Path = _PACKAGE) -> list[PlantedBug]:
-    """Return all bugs of a folder, by default those beside the tests of a package.
+    """Return the mutants in a directory, by default the one in the package's tests.
 
     Raises:
-        ValueError: a patch is not written as it should be, or a name is used twice.
+        ValueError: A patch is malformed, or a name is used twice.
     """
     bugs: list[PlantedBug] = []
     tests = _ROOT / "packages" / package.name.replace("_", "-") / "tests"
@@ -128,11 +132,11 @@ def _target(bug: PlantedBug) -> tuple[Path, str]:
 
 
 def patch(bug: PlantedBug) -> str:
-    """Return the text of the bug's module with the bug.
+    """Return the source of the mutant's module with the patch applied.
 
     Raises:
-        ValueError: the patch does not match exactly once.
-        SyntaxError: the patched module does not compile.
+        ValueError: The patch does not match exactly once.
+        SyntaxError: The patched module does not compile.
     """
     source, module = _target(bug)
     text = "\n" + (source / module).read_text()
@@ -145,7 +149,7 @@ def patch(bug: PlantedBug) -> str:
 
 
 def plant(bug: PlantedBug, folder: Path) -> None:
-    """Put a copy of the package with the bug into the folder; raises what `patch` raises."""
+    """Write a patched copy of the package into `folder`. Raises the same errors as `patch`."""
     patched = patch(bug)
     source, module = _target(bug)
     copy = folder / source.name
@@ -154,18 +158,18 @@ def plant(bug: PlantedBug, folder: Path) -> None:
 
 
 def hunt(bug: PlantedBug, *, seeds: int, tests: Path, events: int | None = None) -> Find | None:
-    """Plant a bug and let the suite find it; None if it does not.
+    """Apply a mutant and run the suite; return how it was detected, or None if it survived.
 
     Args:
-        bug: Which.
-        seeds: Give up after so many.
-        tests: The folder of the package's tests.
-        events: Of each seed, where the package's simulator has that option.
+        bug: The mutant.
+        seeds: The maximum number of seeds to run.
+        tests: The package's test directory.
+        events: The number of events per seed, if the simulator has that option.
 
     Raises:
-        ValueError: the patch does not match exactly once.
-        SyntaxError: the patched module does not compile.
-        RuntimeError: the patched code fails by itself, which is not a find.
+        ValueError: The patch does not match exactly once.
+        SyntaxError: The patched module does not compile.
+        RuntimeError: The patched code crashes, which does not count as detection.
     """
     started = time.monotonic()
     with tempfile.TemporaryDirectory() as name:
@@ -198,7 +202,7 @@ def _simulate(bug: PlantedBug, folder: Path, *, seeds: int, events: int | None) 
 def _test(bug: PlantedBug, folder: Path, tests: Path) -> Find | None:
     paths = [str((tests / path).resolve()) for path in bug.tests]
     options = ("-x", "-q", "-p", "no:cacheprovider", "--tb=short", "--timeout=60")
-    chance = "--hypothesis-profile=ci"  # the same examples each time, however slow the machine
+    chance = "--hypothesis-profile=ci"  # Use the same examples on every run and machine.
     root = f"--rootdir={tests.resolve()}"
     run = _run(folder, "pytest", *options, chance, root, "--import-mode=importlib", *paths)
     found = _FAILED_TEST.search(run.stdout)
@@ -228,7 +232,7 @@ def _run(folder: Path, module: str, *arguments: str) -> subprocess.CompletedProc
 
 
 def select(bugs: Sequence[PlantedBug], words: Sequence[str]) -> Iterator[PlantedBug]:
-    """Yield the bugs whose names hold one of the words; all, without words."""
+    """Yield the mutants whose names contain any of the words, or all if there are no words."""
     for bug in bugs:
         if not words or any(word in bug.name for word in words):
             yield bug

@@ -23,7 +23,7 @@ GENERATED = ("_pb2.py", "_pb2.pyi", "_pb2_grpc.py", "_pb2_grpc.pyi")
 
 
 def source_dir(package: str) -> Path:
-    """Return the `src` folder of the distribution whose import name is `package`."""
+    """Return the `src` directory of the distribution whose import name is `package`."""
     return ROOT / "packages" / package.replace("_", "-") / "src"
 
 

@@ -81,7 +81,7 @@ def rerun(tests: list[str], arguments: list[str]) -> int:
 
 
 def main() -> int:
-    """Do what the command line says; return the exit code."""
+    """Run pytest, rerun if allowed, and return the exit code."""
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     parser.add_argument("--rerun-log", type=Path)
     given, arguments = parser.parse_known_args()

@@ -17,12 +17,12 @@ jobs:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with:
           persist-credentials: false
-          fetch-depth: 0 # the test of an upgrade installs the first release
+          fetch-depth: 0 # The upgrade test installs the first release from Git history.
       - uses: actions/setup-python@a26af69be951a213d495a4c3e4e4022e16d87065 # v5.6.0
         with:
           python-version: "3.11"
       - run: pipx run nox -s tests
-  # Also the long tests, those that need root (network namespaces, small disks), and those with an API server.
+  # Includes the long tests, and those that need root (network namespaces, small disks) or a Kubernetes API server.
   integration:
     runs-on: ubuntu-latest
     timeout-minutes: 90

@@ -1,5 +1,5 @@
-# Images for two architectures, each built on its own kind of machine, and tried in a cluster. A push to main publishes
-# them as :main, a tag deploy-v0.3.0 as :0.3.0, below ghcr.io/OWNER.
+# Builds the images natively on two architectures and tests them in a cluster. They are published under ghcr.io/OWNER:
+# as :main for a push to main, and as :0.3.0 for the tag deploy-v0.3.0.
 name: images
 on:
   push:

@@ -1,5 +1,5 @@
-# A release of one package: push the tag conveyor-raft-v0.3.0. Publishing is trusted (no token): each project on
-# the index names this workflow and the environment pypi.
+# Releases one package when a tag such as conveyor-raft-v0.3.0 is pushed. It uses trusted publishing instead of a token,
+# so each project on the index must name this workflow and the environment pypi.
 name: release
 on:
   push:

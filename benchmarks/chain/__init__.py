@@ -1,1 +1,1 @@
-"""The data-plane benchmark: the processes of its chain, the roads between them, what was found."""
+"""The data-plane benchmark's processes, variants and results."""

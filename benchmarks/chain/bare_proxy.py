@@ -1,8 +1,8 @@
-"""The least that a proxy in Python can do: `bare_proxy.py PORT:TARGET:0:0[,…] [FOLDER NAME]`.
+"""A minimal Python proxy: `bare_proxy.py PORT:TARGET:0:0[,…] [DIRECTORY NAME]`.
 
-grpcio on both sides, bytes without a parser, every stream handed on as it comes. It keeps no
-account of anything. The two digits say whether a port takes TLS, and whether its target does; then
-FOLDER has the proxy's certificate, and NAME is that of the target's.
+It uses grpcio on both sides, forwards each stream without parsing it, and tracks nothing. The two
+digits enable TLS on the port and towards the target. With TLS, DIRECTORY holds the proxy's
+certificate, and NAME is the name in the target's certificate.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ async def main(passages: list[str], folder: Path, name: str) -> None:
 
 
 def pems(folder: Path) -> tuple[bytes, bytes, bytes]:
-    """Return whom to believe, the own key and the own certificate."""
+    """Return the trusted CAs, the private key and the certificate."""
     files = ("authorities.pem", "key.pem", "certificate.pem")
     believed, key, chain = ((folder / file).read_bytes() for file in files)
     return believed, key, chain

@@ -1,7 +1,7 @@
 """Certificates for both ends of an encrypted hop.
 
-Sidecars and the proxies in their places have the same kind, so each handshake and each byte costs
-all of them the same cryptography: TLS 1.3, P-256, both ends prove who they are.
+Sidecars and proxies get the same kind, so they pay the same cryptographic cost: mutual TLS 1.3 with
+P-256.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _SIOCGIFADDR = 0x8915
 
 
 class SidecarCertificates(Certificates):
-    """Certificates of sidecars that are on a network, and of proxies in their places."""
+    """Certificates for sidecars on a network, and for the proxies that replace them."""
 
     def settings(self, name: str, address: str) -> Mapping[str, str]:
         """Return the environment of a sidecar that other machines reach at an address."""
@@ -35,26 +35,26 @@ class SidecarCertificates(Certificates):
         }
 
     def sidecar(self, name: str) -> IdentityFiles:
-        """Return the files of a sidecar, or of a proxy in its place."""
+        """Return the identity files of a sidecar or proxy."""
         return self.files(Principal(Role.SIDECAR, name, "default"))
 
 
 def network_address() -> str:
-    """Return an address of this machine that other machines could use.
+    """Return a non-loopback address of this machine.
 
-    What is sent there stays on the machine, and sidecars encrypt it: on loopback they never do.
+    Traffic to it stays on the machine, but sidecars encrypt it, which they never do on loopback.
 
     Raises:
-        LookupError: There is none.
+        LookupError: The machine has no such address.
     """
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         for _, name in socket.if_nameindex():
             asked = struct.pack("256s", name.encode())
             try:
                 answer = fcntl.ioctl(probe, _SIOCGIFADDR, asked)
-            except OSError:  # it has none
+            except OSError:  # The interface has no address.
                 continue
             address = socket.inet_ntoa(answer[20:24])
             if not address.startswith("127."):
                 return address
-    raise LookupError("this machine has no address but loopback")
+    raise LookupError("this machine has only a loopback address")

@@ -1,4 +1,4 @@
-"""An earlier commit of this repository, installed so that it can run beside today's."""
+"""Install an earlier commit of this repository, to benchmark against it."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ ROOT = Path(__file__).resolve().parents[2]
 
 @dataclass(frozen=True)
 class Earlier:
-    """A commit with an environment of its own, below `build/commits/`, where it stays.
+    """A commit with its own environment, cached under `build/commits/`.
 
     Attributes:
-        commit: As it was asked for; in the results it stands before the road.
+        commit: The name given on the command line, which also labels the results.
         folder: Its source tree.
     """
 
@@ -28,11 +28,11 @@ class Earlier:
 
 
 def earlier(commit: str) -> Earlier:
-    """Install a commit, unless it is there from an earlier time.
+    """Install a commit, unless it is already cached.
 
     Raises:
-        LookupError: There is no such commit here.
-        subprocess.CalledProcessError: Its packages could not be installed; uv has said why.
+        LookupError: The commit does not exist.
+        subprocess.CalledProcessError: The installation failed; uv has printed the reason.
     """
     found = subprocess.run(
         ["git", "rev-parse", "--verify", "--quiet", f"{commit}^{{commit}}"],

@@ -1,4 +1,4 @@
-"""What a benchmark does when it is told to stop: it stops the processes that it has started."""
+"""Stop a benchmark's child processes when the benchmark is terminated."""
 
 from __future__ import annotations
 
@@ -7,5 +7,5 @@ import sys
 
 
 def ends_in_order() -> None:
-    """Take SIGTERM, as `timeout` sends it, for Ctrl-C: whoever holds processes lets go of them."""
+    """Handle SIGTERM (sent by `timeout`) like Ctrl-C, so that cleanup code runs."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))

@@ -1,7 +1,7 @@
-"""What travels in the benchmark, and what its sink remembers of it.
+"""The benchmark's records, and the sink's statistics about them.
 
-The first record of every frame begins with the moment at which the source let it go. All processes
-share one machine, and with it one monotonic clock, so the sink can say how old a frame is.
+The first record of every frame starts with the time at which the source sent it. All processes
+share one machine's monotonic clock, so the sink can compute each frame's latency.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ from conveyor_sdk.wire import record_pb2
 
 STAMP_BYTES = 8
 HEAD_BYTES = 4
-"""What protobuf adds to a payload, nearly."""
+"""The approximate protobuf overhead per payload."""
 
 
 def stamp() -> bytes:
-    """Return the time, as it stands at the beginning of a payload."""
+    """Return the current time, encoded as the prefix of a payload."""
     return time.monotonic_ns().to_bytes(STAMP_BYTES, "little")
 
 
 class Frames:
-    """Makes frames of equal records: from prebuilt bytes, or each record anew, as the SDK does."""
+    """Builds frames of equal records, from prebuilt bytes or one by one as the SDK does."""
 
     def __init__(self, config: Mapping[str, str]) -> None:
         self.records = int(config["frame"])
@@ -35,7 +35,7 @@ class Frames:
         self._others = None if config["services"] == "sdk" else others
 
     def next(self) -> bytes:
-        """Return a run of `records` fields that leaves now."""
+        """Return a frame's encoded `records` fields, stamped with the current time."""
         if self._others is None:
             return b"".join([self._record(stamp()) for _ in range(self.records)])
         return self._record(stamp()) + self._others
@@ -47,7 +47,7 @@ class Frames:
 
 @dataclass
 class Arrivals:
-    """What a sink has seen of one run; written to the run's report when everything is there."""
+    """A sink's statistics for one run. They are written to the report when it completes."""
 
     config: Mapping[str, str]
     records: int = 0
@@ -56,7 +56,7 @@ class Arrivals:
     ages_ns: list[int] = field(default_factory=list)
 
     def note(self, records: int, payload: bytes) -> None:
-        """Take a frame, given the payload of its first record."""
+        """Count a frame, given the payload of its first record."""
         now = time.monotonic_ns()
         if emitted := int.from_bytes(payload[:STAMP_BYTES], "little"):
             self.ages_ns.append(now - emitted)
@@ -68,7 +68,7 @@ class Arrivals:
             self._report()
 
     def _report(self) -> None:
-        # The first ones have waited for connections to open.
+        # Skip the first frames, which waited for connections to open.
         ages = sorted(self.ages_ns[len(self.ages_ns) // 4 :])
         report = Path(self.config["report"])
         whole = report.with_suffix(".part")
@@ -82,7 +82,7 @@ class Arrivals:
 
 
 class AllArrivals:
-    """The runs that a sink has seen, by their reports."""
+    """A sink's runs, keyed by report path."""
 
     def __init__(self) -> None:
         self._runs: dict[str, Arrivals] = {}

@@ -1,7 +1,7 @@
-"""A source with four partitions, and sinks: plain gRPC services with hardly any work in them.
+"""A source with four partitions, and sinks, as minimal plain gRPC services.
 
-``python partitioned_services.py source|sink NAME PORT``. The source sends prebuilt records with ten
-keys, as many from each partition as its configuration says; a sink looks at none.
+Usage: `python partitioned_services.py source|sink NAME PORT`. The source sends the configured
+number of prebuilt records, with ten distinct keys, from each partition. Sinks do not decode them.
 """
 
 from __future__ import annotations
@@ -45,10 +45,10 @@ class Info(info_pb2_grpc.ServiceInfoServicer):
 
 
 async def read(requests, context):
-    """The partitions that a sidecar opens, in turns, driven by credit."""
+    """Read the open partitions round-robin, within the granted credit."""
     said = asyncio.Event()
     begins: dict[str, int] = {}
-    """Where each open partition goes on."""
+    """The next offset of each open partition."""
     revoked: list[source_pb2.ReadResponse] = []
     count = limit = sent = 0
 
@@ -96,7 +96,7 @@ async def read(requests, context):
 
 
 async def write(request: bytes, context) -> bytes:
-    """Take everything."""
+    """Accept every record."""
     asked = closed_pb2.ClosedRequest.FromString(request)
     return closed_pb2.BatchAnswer(batch_id=asked.batch_id).SerializeToString()
 

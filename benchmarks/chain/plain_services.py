@@ -1,16 +1,16 @@
-"""A source, a transform and a sink as plain gRPC services, with as little work in them as possible.
+"""A source, a transform and a sink as minimal plain gRPC services.
 
-``python plain_services.py source|transform|sink PORT STREAM_PORT``, one process each. They know
-nothing of the SDK's server. Records stay closed; what is measured is the road between them.
+Usage: `python plain_services.py source|transform|sink PORT STREAM_PORT`, one process each. They use
+neither the SDK's server nor decode records, so only the path between them is measured.
 
-A run is described by the configuration of its stages: ``count`` records of ``record_bytes`` in
-frames of ``frame``, one frame every ``interval_ms`` (0: as fast as they are taken), and ``report``,
-the file that the sink writes when it has them all. With ``stuck`` the sink never answers.
+The stages' configuration describes a run: `count` records of `record_bytes` in frames of `frame`,
+one frame every `interval_ms` (0 means no pause), and `report`, the file that the sink writes at the
+end. With `stuck`, the sink never responds.
 
-The same processes also push to each other without any sidecar (`pushing.py`). So that no road
-gains by what another one has left behind, glibc keeps freed memory for all of them. By itself it
-would do so only for messages that are much smaller than the largest one so far: for those of the
-proxies, once sidecars have called.
+The same processes also push to each other without sidecars (`pushing.py`). glibc is configured to
+keep freed memory in all variants, so that none benefits from an earlier one. By default it does so
+only for messages much smaller than the largest so far, which would favor the proxies once sidecars
+have called.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class Info(info_pb2_grpc.ServiceInfoServicer):
 
 
 async def read(requests, context):
-    """One partition, driven by credit, from prebuilt bytes."""
+    """Read one partition of prebuilt records, within the granted credit."""
     granted = asyncio.Event()
     state = {"limit": 0, "config": None, "open": False}
 
@@ -99,7 +99,7 @@ async def read(requests, context):
 
 
 async def process(request: bytes, context) -> bytes:
-    """Every record as it came."""
+    """Return every record unchanged."""
     asked = closed_pb2.ClosedRequest.FromString(request)
     return closed_pb2.ClosedTransformResponse(
         records=asked.records, parents=range(len(asked.records)), batch_id=asked.batch_id
@@ -107,7 +107,7 @@ async def process(request: bytes, context) -> bytes:
 
 
 class Sink:
-    """Counts; or never answers, if the run wants it so."""
+    """Counts records, or never responds if the run sets `stuck`."""
 
     def __init__(self, arrivals: AllArrivals) -> None:
         self._arrivals = arrivals
@@ -121,7 +121,7 @@ class Sink:
 
 
 def streamed(answer):
-    """The same as calls that share a stream."""
+    """Wrap a unary handler to serve calls that share a stream."""
 
     async def carry(requests, context) -> None:
         while isinstance(request := await context.read(), bytes):

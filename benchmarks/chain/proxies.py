@@ -1,7 +1,7 @@
-"""Other proxies in the sidecars' places: nginx, HAProxy, Envoy, and the least that grpcio can do.
+"""Proxies that take the place of sidecars: nginx, HAProxy, Envoy and a minimal grpcio proxy.
 
-Each is one process with one worker and HTTP/2 on both sides. What is not installed is skipped, with
-the reason.
+Each is one process with one worker and HTTP/2 on both sides. A proxy that is not installed is
+reported as skipped.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ HOST = "127.0.0.1"
 
 @dataclass(frozen=True)
 class Passage:
-    """One way through a proxy: what comes to a port goes on to a target on this machine.
+    """One route through a proxy, from a listening port to a local target.
 
     Attributes:
-        port: Where the proxy listens.
+        port: The port that the proxy listens on.
         target: The port of the next process.
-        takes_tls: Callers have to speak TLS, and to prove who they are.
-        speaks_tls: The next process does the same with this proxy.
+        takes_tls: Whether callers must use mutual TLS.
+        speaks_tls: Whether the proxy uses mutual TLS towards the target.
     """
 
     port: int
@@ -91,7 +91,7 @@ backend service{port}
 
 
 def envoy_config(passages: Sequence[Passage], own: IdentityFiles | None) -> dict[str, Any]:
-    """Return listeners that hand every gRPC call to a cluster of their own."""
+    """Return an Envoy configuration with one listener and one cluster per passage."""
     return {
         "static_resources": {
             "listeners": [_envoy_listener(one, own) for one in passages],
@@ -260,7 +260,7 @@ COMMANDS: dict[str, Callable[[Passages, Path, IdentityFiles | None], list[str]]]
     "HAProxy": _haproxy,
     "Envoy": _envoy,
 }
-"""By name: what starts a proxy, given a folder for its files and its certificate."""
+"""The function that builds each proxy's command from its passages, directory and identity."""
 
 INSTALLED_BY = {
     "nginx": "the Debian package nginx",
@@ -272,16 +272,16 @@ INSTALLED_BY = {
 def proxy_command(
     name: str, passages: Passages, folder: Path, own: IdentityFiles | None = None
 ) -> list[str]:
-    """Write the configuration of a proxy and return the command that starts it.
+    """Write a proxy's configuration and return the command that starts it.
 
     Args:
-        name: One of `COMMANDS`.
-        passages: What it does.
-        folder: For its files; made anew.
-        own: As whom it speaks TLS.
+        name: A key of `COMMANDS`.
+        passages: The proxy's routes.
+        folder: A directory to create for its files.
+        own: Its TLS identity.
 
     Raises:
-        FileNotFoundError: It is not installed.
+        FileNotFoundError: The proxy is not installed.
     """
     folder.mkdir(parents=True)
     return COMMANDS[name](passages, folder, own)

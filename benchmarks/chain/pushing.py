@@ -1,13 +1,11 @@
-"""The chain without sidecars: the source pushes to the transform, the transform to the sink.
+"""The chain without sidecars: the source pushes to the transform, and that to the sink.
 
-The same processes as behind sidecars do it, over the strongest form that gRPC has in Python: one
-bidirectional stream per hop, 16 frames in flight from the source to the sink and back. Nobody keeps
-an account: no custody, no retry, no position. Where a proxy stands in a sidecar's place, the
-address of the next hop is the proxy's. The same is there over the stream carrier (`tcp:PORT`
-instead of `HOST:PORT`), as the limit of what Python can do.
+The services are the same processes that the sidecars use. They use Python gRPC in its fastest form:
+one bidirectional stream per hop, with 16 frames in flight end to end. There is no retention, retry
+or position. In the proxy variants, the next hop's address is the proxy's. The chain can also use
+the stream transport (`tcp:PORT` instead of `HOST:PORT`), which shows the upper bound for Python.
 
-For the comparison with services written with our SDK, which have every record in hand, the
-processes open all records and make new ones, too (`services` is then `sdk`).
+If `services` is `sdk`, the processes decode and rebuild every record, as SDK services do.
 """
 
 from __future__ import annotations
@@ -34,7 +32,7 @@ IN_FLIGHT = 16
 PURPOSE = "bench/1"
 PUSH = "/conveyor.bench.Chain/Push"
 NEXT = "next-hop"
-"""Metadata: where the transform sends what it made."""
+"""The metadata key that tells the transform where to send its output."""
 NOWHERE = "-"
 DONE = b"\x01"
 OPTIONS = (
@@ -47,7 +45,7 @@ Send = Callable[[bytes], Awaitable[None]]
 
 
 def transformed(request: bytes) -> bytes:
-    """Do what the transform does behind a sidecar, and address it to the sink."""
+    """Apply the transform, and return a request for the sink."""
     asked = closed_pb2.ClosedRequest.FromString(request)
     if asked.call.config["services"] == "sdk":
         values = [record.payload for record in opened(request)]
@@ -57,7 +55,7 @@ def transformed(request: bytes) -> bytes:
 
 
 def written(request: bytes, arrivals: AllArrivals) -> None:
-    """Do what the sink does, behind a sidecar or without one."""
+    """Count a request's records in the sink."""
     asked = closed_pb2.ClosedRequest.FromString(request)
     if asked.call.config["services"] == "sdk":
         values = [record.payload for record in opened(request)]
@@ -73,7 +71,7 @@ def opened(request: bytes) -> Sequence[record_pb2.Record]:
 
 
 class PushServer:
-    """Takes pushed frames in a transform or in a sink, over both carriers."""
+    """Receives pushed frames in a transform or a sink, over both transports."""
 
     def __init__(self, arrivals: AllArrivals) -> None:
         self._arrivals = arrivals
@@ -81,11 +79,11 @@ class PushServer:
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def listen(self, port: int) -> None:
-        """Take streams beside gRPC."""
+        """Listen for the stream transport."""
         await self._listener.listen_tcp("127.0.0.1", port)
 
     async def push(self, requests: AsyncIterator[bytes], context: grpc.aio.ServicerContext) -> None:
-        """Serve one gRPC stream of frames; every one is answered when it has ended."""
+        """Serve one gRPC stream, acknowledging each frame once the sink has it."""
         following = dict(context.invocation_metadata())[NEXT]
         if following == NOWHERE:
             while isinstance(request := await context.read(), bytes):
@@ -107,7 +105,7 @@ class PushServer:
             await context.write(answer)
 
     def _meet(self, introduction, stream: MessageStream) -> Callable[[bytes], None]:
-        """Serve one stream; its ticket says where the next hop is."""
+        """Serve one stream. Its ticket is the address of the next hop."""
         following = introduction.ticket
         if following == NOWHERE:
 
@@ -140,7 +138,7 @@ class PushServer:
 
 
 async def start(request: bytes, context: grpc.aio.ServicerContext) -> bytes:
-    """Push one run from the source: `{"to": …, "next": …, "config": {…}}`; return at its end."""
+    """Push a whole run from the source, given `{"to": …, "next": …, "config": {…}}`."""
     asked = json.loads(request)
     run = _over_grpc if not asked["to"].startswith("tcp:") else _over_streams
     await run(asked["to"], asked["next"], asked["config"])
@@ -148,7 +146,7 @@ async def start(request: bytes, context: grpc.aio.ServicerContext) -> bytes:
 
 
 async def _emit(config: Mapping[str, str], send: Send, slots: asyncio.Semaphore) -> None:
-    """Send all frames, each when there is a slot; end when all slots are free again."""
+    """Send each frame when a slot is free, then wait for all acknowledgements."""
     frames = Frames(config)
     header = encode_call(record_pb2.Call(config=config))
     interval_s = float(config["interval_ms"]) / 1000

@@ -1,7 +1,7 @@
-"""What the runs gave: rows for the machine, a table for people, and which goals are reached.
+"""Format the results as JSON rows and as tables, and check them against the goals.
 
-The goals are ratios between roads of one run, or bounds that do not hang on the machine's other
-work, like processor time and memory. A goal whose roads were not measured is left out.
+A goal is a ratio between variants of one run, or a limit that does not depend on the machine's
+load, such as CPU time or memory. Goals whose variants were not measured are omitted.
 """
 
 from __future__ import annotations
@@ -21,38 +21,38 @@ from chain.roads import EARLIER, ENCRYPTED, Load
 DIRECT = "direct, gRPC"
 BARE = "grpcio proxies"
 PROXIES = (BARE, "nginx proxies", "HAProxy proxies", "Envoy proxies")
-OVER_GRPC, OVER_STREAMS = "sidecars, grpc", "sidecars, stream"
+OVER_GRPC, OVER_STREAMS = "Conveyor, gRPC", "Conveyor, stream transport"
 UNITS = {"records/s": "1/s", "p50": "ms", "p99": "ms", "memory": "MB", "growth": "MB/min"}
 CPU = "CPU of "
-"""Begins the names of metrics in seconds per million records; the process follows."""
+"""The prefix of metrics in CPU seconds per million records. The process name follows."""
 
 CPU_GOALS = (("near", 1.5), ("far", 0.75))
-"""How much more processor time than a bare grpcio proxy each sidecar may need, over streams."""
+"""Each sidecar's maximum CPU time on the stream transport, relative to a grpcio proxy."""
 EARLIER_GOAL = 1.5
-"""How much quicker than that today's sidecars are to be, with records of 1 KiB."""
+"""The required speedup over the earlier commit's sidecars, with records of 1 KiB."""
 MEMORY_MAX_MB = 120.0
 GROWTH_MAX_MB = 3.0
-"""Per minute: less than this is noise of the allocator, not a slope."""
+"""MB per minute. Slower growth is allocator noise."""
 
 
 @dataclass
 class Results:
-    """What was found.
+    """The measurements.
 
     Attributes:
-        values: By part, load, road and metric, one per run.
-        skipped: What could not be measured, with the reason.
+        values: One value per run, keyed by part, load, variant and metric.
+        skipped: The reasons why variants were not measured.
     """
 
     values: dict[tuple[str, str, str, str], list[float]] = field(default_factory=dict)
     skipped: list[str] = field(default_factory=list)
 
     def add(self, part: str, load: str, road: str, metric: str, value: float) -> None:
-        """Note what one run gave."""
+        """Add one run's value."""
         self.values.setdefault((part, load, road, metric), []).append(value)
 
     def add_report(self, part: str, load: Load, road: str, report: Path) -> None:
-        """Note what the sink has written."""
+        """Add the values in a sink's report."""
         found = json.loads(report.read_text())
         if not load.interval_ms:
             rate = (load.count - load.frame) / found["seconds"]
@@ -90,7 +90,7 @@ class Results:
         return rows
 
     def tables(self) -> Iterator[tuple[str, Table]]:
-        """Return a title and a table, in Markdown, per part and load: a line for each road."""
+        """Yield a title and a Markdown table for each part and load, with a row per variant."""
         for part, load in dict.fromkeys(key[:2] for key in self.values):
             here = [key for key in self.values if key[:2] == (part, load)]
             metrics = list(dict.fromkeys(key[3] for key in here))
@@ -99,7 +99,7 @@ class Results:
             for metric in metrics:
                 table.add_column(metric.replace(CPU, "s/M "), justify="right")
             if "records/s" in metrics:
-                title = "of it in the clear" if part == "tls" else "of direct"
+                title = "vs. plaintext" if part == "tls" else "vs. direct"
                 table.add_column(title, justify="right")
             for road in dict.fromkeys(key[2] for key in here):
                 found = [self.median(part, load, road, metric) for metric in metrics]
@@ -112,29 +112,29 @@ class Results:
 
 
 def baseline_of(part: str, road: str) -> str:
-    """Return the road that another one is compared with."""
+    """Return the variant that `road` is compared with."""
     return road.removesuffix(ENCRYPTED) if part == "tls" else DIRECT
 
 
 def label(load: Load) -> str:
-    """Name a load."""
+    """Return a load's label."""
     return f"frames of {load.frame} x {load.record_bytes} B, {load.services} services"
 
 
 def shown(value: float) -> str:
-    """Return a figure with as many digits as mean something."""
+    """Format a figure with its significant digits."""
     return f"{value:,.0f}" if value >= 1_000 else f"{value:.3g}"
 
 
 @dataclass(frozen=True)
 class Goal:
-    """What was to be reached, and what was.
+    """A performance target and the measured value.
 
     Attributes:
-        text: What is measured.
-        found: The figure.
-        bound: Its limit.
-        at_least: Whether the limit is a lower one.
+        text: A description of the figure.
+        found: The measured value.
+        bound: The target.
+        at_least: Whether the target is a lower bound.
     """
 
     text: str
@@ -144,13 +144,13 @@ class Goal:
 
     @property
     def reached(self) -> bool:
-        """Whether the figure is on the right side."""
+        """Whether the measured value meets the target."""
         return self.found >= self.bound if self.at_least else self.found <= self.bound
 
     def __str__(self) -> str:
         word = "reached    " if self.reached else "NOT REACHED"
         sign = "≥" if self.at_least else "≤"
-        return f"{word}  {self.text}: {shown(self.found)} (to reach: {sign} {shown(self.bound)})"
+        return f"{word}  {self.text}: {shown(self.found)} (target: {sign} {shown(self.bound)})"
 
 
 def goals(results: Results) -> Iterator[Goal]:
@@ -169,21 +169,21 @@ def _speed(results: Results, load: str) -> Iterator[Goal]:
     if load == label(Load(500, 200, 0, services="plain")):
         for road, bound in ((OVER_GRPC, 1.0), (OVER_STREAMS, 1.2)):
             if bare and (rate := median(road)):
-                yield Goal(f"{load}: {road}, of bare {BARE}", rate / bare, bound, at_least=True)
+                yield Goal(f"{load}: {road}, relative to {BARE}", rate / bare, bound, at_least=True)
         for sidecar, bound in CPU_GOALS:
             used, proxy = median(OVER_STREAMS, CPU + sidecar), median(BARE, CPU + sidecar)
             if used and proxy:
-                text = f"{load}: processor time of the {sidecar} sidecar, of a bare grpcio proxy's"
+                text = f"{load}: CPU time of the {sidecar} sidecar, relative to a grpcio proxy"
                 yield Goal(text, used / proxy, bound)
     elif load == label(Load(500, 200, 0, services="sdk")):
         others = [rate for name in PROXIES if (rate := median(name))]
         if own and others:
-            text = f"{load}: {OVER_STREAMS}, of the quickest proxies"
+            text = f"{load}: {OVER_STREAMS}, relative to the fastest proxies"
             yield Goal(text, own / max(others), 1.0, at_least=True)
     if own and " x 1024 B" in load:
         for road in {key[2] for key in results.values if key[2].startswith(EARLIER)}:
             if before := median(road):
-                text = f"{load}: {OVER_STREAMS}, of {road}"
+                text = f"{load}: {OVER_STREAMS}, relative to {road}"
                 yield Goal(text, own / before, EARLIER_GOAL, at_least=True)
 
 
@@ -191,7 +191,7 @@ def _latency(results: Results, load: str) -> Iterator[Goal]:
     for road, peer, bound in ((OVER_GRPC, BARE, 1.25), (OVER_STREAMS, "Envoy proxies", 1.0)):
         own, other = (results.median("latency", load, name, "p50") for name in (road, peer))
         if own and other:
-            yield Goal(f"{load}, one at a time: p50 of {road}, of {peer}", own / other, bound)
+            yield Goal(f"{load}, single records: p50 of {road} vs. {peer}", own / other, bound)
 
 
 def _memory(results: Results, load: str) -> Iterator[Goal]:

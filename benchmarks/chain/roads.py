@@ -1,7 +1,7 @@
-"""The roads from the source to the sink: pushed, directly or through proxies, or by sidecars.
+"""The benchmark variants ("roads"): direct, through proxies, or through sidecars.
 
-A road takes one load at a time and leaves the sink's report. All of them end in the same service
-processes, so runs of different roads can alternate.
+A variant runs one load at a time and produces the sink's report. All variants use the same service
+processes, so their runs can alternate.
 """
 
 from __future__ import annotations
@@ -33,27 +33,27 @@ HERE = Path(__file__).resolve().parent
 KINDS = ("source", "transform", "sink")
 SERVICES = ("plain", "sdk")
 EARLIER_SDK = "earlier sdk"
-"""Services of the kind `sdk` that an earlier commit's SDK runs."""
+"""The `sdk` services, run with an earlier commit's SDK."""
 EARLIER = "sidecars of "
-"""Begins the name of the road through the sidecars of an earlier commit."""
+"""The name prefix of the variant that uses an earlier commit's sidecars."""
 CARRIERS = ("grpc", "stream")
 ENCRYPTED = ", encrypted"
-"""Ends the name of a road whose hop between machines is; the same without it is in the clear."""
+"""The name suffix of variants that encrypt the hop between machines."""
 RUN_TIMEOUT_S = 120.0
 _OWN_PORTS = range(20_000, 30_000)
-"""Below those that the kernel hands out, and below the node ports of Kubernetes."""
+"""Below both the kernel's ephemeral ports and Kubernetes node ports."""
 
 
 @dataclass(frozen=True)
 class Load:
-    """What goes down a road.
+    """The workload of one run.
 
     Attributes:
-        frame: Records in a frame.
-        record_bytes: Size of a record.
-        count: Records in all.
-        interval_ms: Pause between two frames; 0: as fast as they are taken.
-        services: `plain` ones leave records closed, `sdk` ones have every record in hand.
+        frame: Records per frame.
+        record_bytes: The size of a record.
+        count: The total number of records.
+        interval_ms: The pause between frames, or 0 for full speed.
+        services: `plain` services do not decode records; `sdk` services decode each one.
     """
 
     frame: int
@@ -63,18 +63,18 @@ class Load:
     services: str = SERVICES[0]
 
     def config(self, report: Path) -> dict[str, str]:
-        """Return it as the services read it."""
+        """Return the load as a stage configuration."""
         fields = ("frame", "record_bytes", "count", "interval_ms", "services")
         return {name: str(getattr(self, name)) for name in fields} | {"report": str(report)}
 
 
 class Road(Protocol):
-    """A way for records from the source to the sink.
+    """A benchmark variant: one way to connect the source to the sink.
 
     Attributes:
-        name: In the results.
-        processes: Whose processor time counts, by the names of the results.
-        services: The kinds of services that it has; see `Load`.
+        name: The name in the results.
+        processes: The processes whose CPU time is measured, by their names in the results.
+        services: The kinds of services that it supports; see `Load`.
     """
 
     name: str
@@ -82,10 +82,10 @@ class Road(Protocol):
     services: Sequence[str]
 
     async def carry(self, load: Load, report: Path) -> dict[str, float]:
-        """Take a load through until the sink has written its report.
+        """Run a load until the sink has written its report.
 
         Returns:
-            Seconds of processor time that each process has used meanwhile.
+            The CPU seconds that each process used.
         """
 
 
@@ -112,7 +112,7 @@ class PushedRoad:
 
 @dataclass(frozen=True)
 class SidecarRoad:
-    """A pipeline through two sidecars: one beside source and transform, one beside the sink."""
+    """A pipeline with one sidecar for the source and the transform, and one for the sink."""
 
     name: str
     processes: Mapping[str, LocalProcess]
@@ -131,7 +131,7 @@ class SidecarRoad:
 
     @contextlib.asynccontextmanager
     async def running(self, load: Load, config: dict[str, str], name: str):
-        """Have a pipeline for a load while the context lasts."""
+        """Apply a pipeline for a load, and delete it on exit."""
         stages = [{"id": kind, kind: f"{load.services}-{kind}", "config": config} for kind in KINDS]
         document: dict[str, Any] = {
             "apiVersion": "conveyor/v1",
@@ -149,7 +149,7 @@ class SidecarRoad:
 def cpu_seconds(
     processes: Mapping[str, LocalProcess], since: Mapping[str, float] | None = None
 ) -> dict[str, float]:
-    """Return the user and system time that processes have used, at all or since an earlier time."""
+    """Return each process's user and system time, in total or since an earlier reading."""
     used = {}
     for name, process in processes.items():
         used[name] = processor_seconds(process.pid) - (since[name] if since else 0.0)
@@ -157,9 +157,9 @@ def cpu_seconds(
 
 
 def adjacent_ports(count: int) -> list[int]:
-    """Return free ports side by side, so that a sidecar's scan sees them and no other.
+    """Return consecutive free ports, so that a sidecar's port scan finds only these.
 
-    They are none that the kernel gives to `free_ports` or to a connection before they are used.
+    They are outside the ephemeral range, so `free_ports` or a connection cannot take them first.
     """
     for first in random.sample(_OWN_PORTS[:-count], 100):
         with contextlib.ExitStack() as stack:
@@ -173,12 +173,12 @@ def adjacent_ports(count: int) -> list[int]:
 
 
 class Site:
-    """The service processes, and the roads between them.
+    """The service processes, and the variants that connect them.
 
     Args:
-        directory: For logs, data and reports.
-        stack: Ends what is started.
-        earlier: A commit whose sidecars get a road, too, with services that use its own SDK.
+        directory: The directory for logs, data and reports.
+        stack: Stops the started processes.
+        earlier: A commit whose sidecars and SDK are measured as another variant.
     """
 
     def __init__(
@@ -194,7 +194,8 @@ class Site:
         self._numbers = itertools.count(1)
         self._local = stack.enter_context(LocalCluster(directory / "services"))
         self._earlier = earlier
-        # Plain ones stand between the two others, so a sidecar's scan sees them and one of these.
+        # The plain services get the middle ports, so a port scan can cover them and either SDK's
+        # services.
         makers = ["sdk", "plain", *([EARLIER_SDK] if earlier else [])]
         ports = adjacent_ports(len(KINDS) * len(makers))
         near, far = ports[: 2 * len(makers)], ports[2 * len(makers) :]
@@ -214,15 +215,15 @@ class Site:
         self._local.start()
 
     def roads_of(self, load: Load) -> list[Road]:
-        """Return the roads for a load."""
+        """Return the variants that support a load."""
         return [road for road in self.roads if load.services in road.services]
 
     def report(self) -> Path:
-        """Return a new place for a sink's report; its name is also good for a pipeline."""
+        """Return a new report path. Its file name is also a valid pipeline name."""
         return self._directory / f"run-{next(self._numbers)}"
 
     async def add_direct(self) -> None:
-        """Add the roads without anything between the services."""
+        """Add the variants that connect the services directly."""
         await self._listening([self._address(kind) for kind in KINDS])
         own = self._services("plain")
         hops = self._address("transform"), self._address("sink")
@@ -230,11 +231,11 @@ class Site:
         source = self._address("source")
         self.roads += [
             PushedRoad("direct, gRPC", own, source, *hops),
-            PushedRoad("direct, stream", own, source, *streams),
+            PushedRoad("direct, stream transport", own, source, *streams),
         ]
 
     async def add_proxies(self) -> None:
-        """Add a road through each kind of proxy that is installed."""
+        """Add a variant for each installed proxy."""
         for name in COMMANDS:
             hops = dict(zip(("near", "far"), free_ports(2), strict=True))
             passages = {
@@ -244,12 +245,12 @@ class Site:
             await self._add_pair(name, f"{name} proxies", passages, list(hops.values()))
 
     async def add_meshes(self, certificates: SidecarCertificates | None = None) -> None:
-        """Add a road through each kind of proxy, one on either machine, as a mesh has them.
+        """Add a variant for each proxy, laid out as a service mesh with one proxy per machine.
 
-        The near one stands before the transform, and between it and the far one, as a sidecar does.
+        Like a sidecar, the near proxy handles both the transform's input and its output.
 
         Args:
-            certificates: The two proxies prove to each other who they are, and encrypt.
+            certificates: If given, the two proxies use mutual TLS.
         """
         for name in COMMANDS:
             first, leaving, arriving = free_ports(3)
@@ -272,14 +273,14 @@ class Site:
         ports: Sequence[int],
         certificates: SidecarCertificates | None = None,
     ) -> None:
-        """Add the road through two proxies, unless they are not installed.
+        """Add a variant with two proxies, if the proxy is installed.
 
         Args:
-            name: Of the kind of proxy.
-            road: Its name.
-            passages: What the near and the far one do.
-            ports: Where the source finds the transform, and that the sink.
-            certificates: For both.
+            name: The kind of proxy.
+            road: The variant's name.
+            passages: The routes of the near and the far proxy.
+            ports: The ports through which the transform and the sink are reached.
+            certificates: The certificates of both proxies.
         """
         proxies = {}
         try:
@@ -305,21 +306,24 @@ class Site:
         profile: Path | None = None,
         certificates: SidecarCertificates | None = None,
     ) -> None:
-        """Add the roads through sidecars: a router and two sidecars for each carrier.
+        """Add the Conveyor variants: a router and two sidecars for each transport.
 
         Args:
-            carriers: `grpc`: for everything; `stream`: wherever both sides have it.
-            profile: Gets the near sidecar's profile, for the first of the carriers.
-            certificates: The sidecars are on a network and have these, so they encrypt.
+            carriers: `grpc` uses gRPC everywhere; `stream` uses the stream transport where both
+                ends support it.
+            profile: The file for the near sidecar's profile on the first transport.
+            certificates: If given, the sidecars listen on a network address and use mutual TLS.
         """
         makers = dict(zip(SERVICES, SERVICES, strict=True))
         for carrier in carriers:
-            name = f"sidecars, {carrier}{ENCRYPTED if certificates else ''}"
+            name = f"Conveyor, {'gRPC' if carrier == 'grpc' else 'stream transport'}" + (
+                ENCRYPTED if certificates else ""
+            )
             await self._add_sidecars(name, carrier, makers, profile, certificates)
             profile = None
 
     async def add_earlier_sidecars(self) -> None:
-        """Add the road through the earlier commit's sidecars; its carrier is the quicker one."""
+        """Add a variant with the earlier commit's sidecars, on the stream transport."""
         if self._earlier is not None:
             name = EARLIER + self._earlier.commit
             await self._add_sidecars(name, "stream", {"plain": "plain", "sdk": EARLIER_SDK})

@@ -1,6 +1,6 @@
-"""The same source, transform and sink as a user writes them: `python sdk_services.py KIND PORT`.
+"""The source, transform and sink as SDK services: `python sdk_services.py KIND PORT`.
 
-Every record is a value that Python code has in hand: yielded, returned, taken one by one.
+Python code handles every record as a value.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""What a single record costs before anybody does anything with it: processes that wake each other.
+"""The lower bound on latency: the cost of process wake-ups alone.
 
-A record through sidecars wakes five processes: the near sidecar, the transform, the near one again,
-the far one, the sink. Here processes that only pass bytes on take their places, over TCP and
-asyncio; this one is the source and the sink. `python wakeups.py PORT=ADDRESS ...` is one of them:
-what comes on a port goes to that address.
+A record that passes through sidecars causes five wake-ups: the near sidecar, the transform, the
+near sidecar again, the far sidecar and the sink. Here those processes only forward bytes over
+asyncio sockets, and the calling process is both source and sink. `python wakeups.py PORT=ADDRESS
+...` runs a process that forwards each port to its address.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from pathlib import Path
 
 from conveyor_cli.processes import LocalCluster, free_ports, wait_until
 
-NAME = "nothing but wake-ups"
-"""Of this road, in the results."""
+NAME = "wake-ups only"
+"""The variant's name in the results."""
 
 
 class Passing(asyncio.Protocol):
-    """What comes here goes out there."""
+    """Forwards received bytes to `out`."""
 
     def __init__(self, out: asyncio.Transport | None = None) -> None:
         self.out = out
@@ -34,14 +34,14 @@ class Passing(asyncio.Protocol):
 
 
 class Arrival(asyncio.Protocol):
-    """The last one: notes when something has come."""
+    """The end of the chain, which records the arrival time."""
 
     def __init__(self) -> None:
         self.came: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         self.connected = asyncio.Event()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """See `asyncio.Protocol`; those before it have connected, too."""
+        """Signal that the whole chain is connected."""
         self.connected.set()
 
     def data_received(self, data: bytes) -> None:
@@ -50,11 +50,11 @@ class Arrival(asyncio.Protocol):
 
 
 class Chain:
-    """The way of a record through all of them.
+    """The chain of forwarding processes.
 
     Args:
-        out: To the first one.
-        arrival: Behind the last one.
+        out: The connection to the first process.
+        arrival: The receiver after the last process.
     """
 
     def __init__(self, out: asyncio.Transport, arrival: Arrival) -> None:
@@ -62,7 +62,7 @@ class Chain:
         self._arrival = arrival
 
     async def ages_ms(self, record_bytes: int, count: int, interval_ms: float) -> list[float]:
-        """Send records, each long after the last; return how long they were under way, sorted."""
+        """Send records one at a time, and return their sorted latencies."""
         ages = []
         for _ in range(count):
             self._arrival.came = asyncio.get_running_loop().create_future()
@@ -75,7 +75,7 @@ class Chain:
 
 @asynccontextmanager
 async def wakeups(directory: Path) -> AsyncIterator[Chain]:
-    """Have the processes while the context lasts."""
+    """Start the processes, and stop them on exit."""
     loop = asyncio.get_running_loop()
     near, transform, near_again, far, last = free_ports(5)
     arrival = Arrival()
@@ -105,7 +105,7 @@ async def wakeups(directory: Path) -> AsyncIterator[Chain]:
 
 
 async def pass_on(ways: list[str]) -> None:
-    """Be one of the processes, for ever."""
+    """Run one forwarding process until it is stopped."""
     loop = asyncio.get_running_loop()
     for way in ways:
         port, _, address = way.partition("=")

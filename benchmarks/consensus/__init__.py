@@ -1,1 +1,1 @@
-"""What the benchmarks of conveyor-raft share: nodes in processes of their own, and their parts."""
+"""The parts of the conveyor-raft benchmark, and the node processes that they share."""

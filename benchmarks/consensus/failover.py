@@ -1,8 +1,8 @@
-"""How long nobody can write after `kill -9` of the leader: until the next leader's first commit.
+"""Failover time: from `kill -9` of the leader until the next leader's first commit.
 
-Three durable nodes with the default timeouts (150 to 300 ms). In each process a task writes for as
-long as its node leads, and says when the first write of an office is committed; processes of one
-machine share the monotonic clock.
+Three durable nodes use the default election timeouts (150 to 300 ms). Each node writes while it is
+the leader, and reports the first commit of its term. The processes share the machine's monotonic
+clock.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ async def serve(number: int, addresses: list[str], folder: Path) -> None:
 
 
 async def write(node: Any) -> None:
-    """Write while the node leads; say when the first write of each office is committed."""
+    """Write while the node is the leader, and report the first commit of each term."""
     told = 0
     while True:
         try:
@@ -58,7 +58,7 @@ async def write(node: Any) -> None:
 
 
 def run(kills: int) -> list[dict[str, Any]]:
-    """Kill the leader so often; return the rows."""
+    """Kill the leader `kills` times, and return the result rows."""
     cluster = Cluster("failover")
     milliseconds: list[float] = []
     try:
@@ -91,7 +91,7 @@ def _next_commit(nodes: list[Any]) -> int:
 
 
 def _catch_up(cluster: Cluster, number: int) -> None:
-    """Wait until the node that was killed has applied what the leader has."""
+    """Wait until the restarted node has caught up with the leader."""
     goal = cluster.leader().ask("applied")["applied"]
     until = time.monotonic() + CAUGHT_UP_SECONDS
     while cluster.nodes[number].ask("applied")["applied"] < goal:

@@ -1,8 +1,7 @@
-"""How fast this machine is: Python's own speed, and one flush of the disk.
+"""Calibrate the machine: the speed of Python, and the duration of a disk flush.
 
-What for: a rate says as much about the machine as about what was measured. With these two figures
-beside it, results of different machines can be compared. Both are taken as processor time or as a
-median, so that other programs change them little.
+These two figures make results from different machines comparable. They are taken as CPU time and as
+a median, so other programs have little effect on them.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ BLOCK = b"\xa5" * 4096
 
 
 class _Item:
-    """Something to make, to fill and to ask."""
+    """A small object for the calibration loop."""
 
     __slots__ = ("number", "payload")
 
@@ -37,10 +36,10 @@ class _Item:
 
 
 def python_us() -> float:
-    """Return the processor time, in µs, of one round of a fixed piece of Python.
+    """Return the CPU time, in µs, of one iteration of a fixed Python loop.
 
-    It does what consensus does: small objects, calls, queues, packing of bytes. The best of a few
-    repeats counts, because nothing makes a processor faster than it is.
+    The loop resembles consensus code: small objects, calls, queues and byte packing. The best of
+    several repeats is used, because interference can only slow it down.
     """
     pack = struct.Struct("<IQ").pack
     best = float("inf")
@@ -62,7 +61,7 @@ def python_us() -> float:
 
 
 def flushes_ms(count: int = FLUSHES) -> list[float]:
-    """Return how long each flush of one block took, in ms, where the nodes keep their logs."""
+    """Return the duration in ms of each one-block flush on the disk that the nodes use."""
     flush = getattr(os, "fdatasync", os.fsync)
     found = []
     with tempfile.TemporaryFile() as file:
@@ -75,7 +74,7 @@ def flushes_ms(count: int = FLUSHES) -> list[float]:
 
 
 def run() -> tuple[list[dict[str, Any]], float, float]:
-    """Measure the machine; return the rows, the round of Python in µs and a flush in ms."""
+    """Return the result rows, the Python loop's time in µs and the median flush in ms."""
     python, flushes = python_us(), flushes_ms()
     rows = [
         row("this machine", "a fixed round of Python", "µs", [python]),

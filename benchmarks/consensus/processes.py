@@ -1,8 +1,8 @@
-"""Nodes in processes of their own, commanded by lines of JSON on their standard input.
+"""Raft nodes in separate processes, controlled by JSON lines on standard input.
 
-A node process is `python benchmarks/raft.py --serve KIND --number N --addresses A,B,C --folder F`.
-It says `{"ready": N}` first. Each line that it reads is a command, and each command is answered by
-one line; what it says unasked has the key `event`.
+A node is started as `python benchmarks/raft.py --serve KIND --number N --addresses A,B,C --folder
+F` and first prints `{"ready": N}`. It responds to each command line with one line. Unsolicited
+lines have the key `event`.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ ANSWER_SECONDS = 900.0
 
 
 def say(answer: dict[str, Any]) -> None:
-    """Write one line to whoever started this process."""
+    """Write one JSON line to the parent process."""
     print(json.dumps(answer), flush=True)
 
 
 def free_ports(count: int) -> list[int]:
-    """Return ports of the loopback interface that nobody uses."""
+    """Return free loopback ports."""
     sockets = [socket.socket() for _ in range(count)]
     for one in sockets:
         one.bind(("127.0.0.1", 0))
@@ -45,9 +45,9 @@ def free_ports(count: int) -> list[int]:
 
 
 class NodeProcess:
-    """One node; `events` are the lines that it says unasked, with their own queue.
+    """One node process. Its unsolicited lines are queued in `events`.
 
-    `program`: the interpreter and the script that serve it.
+    `program` is the interpreter and script to run.
     """
 
     def __init__(
@@ -74,26 +74,26 @@ class NodeProcess:
         threading.Thread(target=self._read, daemon=True).start()
 
     def ask(self, *command: Any) -> dict[str, Any]:
-        """Give a command and return its answer."""
+        """Send a command and return the response."""
         assert self.process.stdin is not None
         self.process.stdin.write(json.dumps(command) + "\n")
         self.process.stdin.flush()
         return self.answer()
 
     def answer(self) -> dict[str, Any]:
-        """Return the next answer."""
+        """Return the next response."""
         answer = self._answers.get(timeout=ANSWER_SECONDS)
         if answer is None:
-            raise RuntimeError(f"node {self.number} has ended; its log says why")
+            raise RuntimeError(f"node {self.number} has exited; see its log")
         return answer
 
     def kill(self) -> None:
-        """End it as a crash would."""
+        """Kill the process with SIGKILL."""
         self.process.send_signal(signal.SIGKILL)
         self.process.wait()
 
     def stop(self) -> None:
-        """End it, gently if it can."""
+        """Terminate the process, and kill it if it does not exit in time."""
         self.process.terminate()
         try:
             self.process.wait(10)
@@ -109,7 +109,7 @@ class NodeProcess:
 
 
 class Cluster:
-    """Three node processes in a folder of their own; with `before`, those of an earlier commit."""
+    """Node processes in a temporary directory. `before` selects an earlier commit's code."""
 
     def __init__(self, kind: str, nodes: int = 3, before: Earlier | None = None) -> None:
         self.kind = kind
@@ -130,23 +130,23 @@ class Cluster:
         self.close()
 
     def leader(self, seconds: float = 30.0) -> NodeProcess:
-        """Return the node that leads."""
+        """Wait for a leader and return it."""
         until = time.monotonic() + seconds
         while time.monotonic() < until:
             for node in self.nodes.values():
                 if node.process.poll() is None and node.ask("leads")["leads"]:
                     return node
             time.sleep(0.1)
-        raise RuntimeError("no node leads")
+        raise RuntimeError("no leader was elected")
 
     def restart(self, number: int) -> NodeProcess:
-        """Start a node that was killed, or stopped; it is ready on return."""
+        """Restart a node and wait until it is ready."""
         node = self.nodes[number] = self._start(number)
         node.answer()
         return node
 
     def close(self) -> None:
-        """Stop all nodes and delete their folder."""
+        """Stop all nodes and delete their directory."""
         for node in self.nodes.values():
             if node.process.poll() is None:
                 node.stop()

@@ -1,4 +1,4 @@
-"""The processor time of other processes. A router's Raft counts: its process is a child."""
+"""The CPU time of other processes, including children such as a router's Raft process."""
 
 from __future__ import annotations
 

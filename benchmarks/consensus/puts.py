@@ -1,8 +1,8 @@
-"""Writes from another process over gRPC, as services make them: ours and etcd's with one client.
+"""Compare writes over gRPC with etcd, using the same client.
 
-Three durable nodes of ours serve etcd's own call `etcdserverpb.KV/Put` in front of a replicated
-dictionary, so the client, a process of its own, is the same for both to the byte. What it measures
-is mostly the call: a front end in Python ends at about 3,000 calls a second, whatever is behind it.
+Three durable conveyor-raft nodes serve etcd's `etcdserverpb.KV/Put` on a replicated dictionary, so
+the client process is identical for both. The RPC dominates the result: a Python gRPC server is
+limited to about 3,000 calls per second.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ def put_fields(request: bytes) -> tuple[bytes, bytes]:
 
 
 async def serve(number: int, addresses: list[str], folder: Path) -> None:
-    """Run one node of ours, with a port for clients, until its standard input ends."""
+    """Run one node, with a port for clients, until its standard input is closed."""
     config = RaftConfig(
         node_id=number,
         data_dir=folder / str(number),
@@ -85,7 +85,7 @@ async def serve(number: int, addresses: list[str], folder: Path) -> None:
 
 
 async def client(address: str, clients: int, seconds: float) -> dict[str, float]:
-    """Call for so long with so many calls under way; return the rate and the latencies."""
+    """Keep `clients` calls in flight for `seconds`; return the rate and latencies."""
     channels = [
         grpc.aio.insecure_channel(address, options=[("grpc.use_local_subchannel_pool", 1)])
         for _ in range(min(clients, CHANNELS))
@@ -132,7 +132,7 @@ class Etcd:
         ]
 
     def leader(self) -> str:
-        """Return the address of the server that leads."""
+        """Return the address of the leader."""
         until = time.monotonic() + START_ETCD_SECONDS
         while time.monotonic() < until:
             for address in self.clients:
@@ -143,7 +143,7 @@ class Etcd:
                 if status.get("leader", "0") == status["header"]["member_id"]:
                     return address
             time.sleep(0.2)
-        raise RuntimeError("no etcd server leads")
+        raise RuntimeError("etcd has no leader")
 
     def close(self) -> None:
         """Stop the servers and delete their data."""
@@ -164,9 +164,9 @@ def _status(address: str) -> dict[str, Any]:
 def measure(
     address: str, servers: Sequence[subprocess.Popen[Any]], runs: int, seconds: float
 ) -> dict[int, list[dict[str, float]]]:
-    """Run the client against one server, each time as a process of its own.
+    """Run the client against one server, in a new process for each run.
 
-    What all `servers` use of the processors meanwhile is counted for each call.
+    The CPU time of all `servers` is reported per call.
     """
     results: dict[int, list[dict[str, float]]] = {}
     for clients in CLIENTS:
@@ -182,7 +182,7 @@ def measure(
 
 
 def run(runs: int, seconds: float) -> list[dict[str, Any]]:
-    """Measure ours, and etcd where it is installed; return the rows."""
+    """Measure conveyor-raft, and etcd if it is installed; return the result rows."""
     cluster = Cluster("puts")
     try:
         port = cluster.leader().ask("port")["port"]
@@ -204,6 +204,6 @@ def run(runs: int, seconds: float) -> list[dict[str, Any]]:
         for metric, unit in FIGURES:
             peers = sorted(one[metric] for one in beside.get(clients, []))
             baseline = peers[len(peers) // 2] if peers else None
-            case = f"Put over gRPC, {clients} calls under way (etcd beside it)"
+            case = f"Put over gRPC, {clients} calls in flight (baseline: etcd)"
             rows.append(row(case, metric, unit, [one[metric] for one in measured], baseline))
     return rows

@@ -1,4 +1,4 @@
-"""Rows of results, how they are told, and what a list of latencies says."""
+"""Build, print and save result rows, and summarize latencies."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def row(
     *,
     bench: str = "raft",
 ) -> dict[str, Any]:
-    """Return the row of the values of several runs."""
+    """Return a result row that summarizes the values of several runs."""
     median = statistics.median(values)
     return {
         "bench": bench,
@@ -37,7 +37,7 @@ def row(
 def rows_of(
     case: str, figures: Mapping[tuple[str, str], Sequence[float]], *, bench: str
 ) -> list[dict[str, Any]]:
-    """Return the rows of what was measured of one case, by metric and unit."""
+    """Return one case's rows, given its values by metric and unit."""
     return [
         row(case, metric, unit, values, bench=bench) for (metric, unit), values in figures.items()
     ]
@@ -46,15 +46,15 @@ def rows_of(
 def rates_beside(
     rates: Mapping[str, Sequence[float]], peer: str | None, *, bench: str
 ) -> list[dict[str, Any]]:
-    """Return the rows of records a second by case, each beside those of `peer`, one of them."""
+    """Return a throughput row for each case, with the case `peer` as the baseline."""
     return _beside(rates, peer, "records/s", "1/s", bench)
 
 
 def costs_beside(
     costs: Mapping[str, Sequence[float]], peer: str, *, bench: str
 ) -> list[dict[str, Any]]:
-    """Do the same for the microseconds of processor time that a record takes."""
-    return _beside(costs, peer, "processor time for a record", "µs", bench)
+    """Return a row of CPU µs per record for each case, with `peer` as the baseline."""
+    return _beside(costs, peer, "CPU time per record", "µs", bench)
 
 
 def _beside(
@@ -74,7 +74,7 @@ def save(rows: Sequence[dict[str, Any]], file: Path | None) -> None:
 
 
 def tell(rows: Iterable[dict[str, Any]]) -> None:
-    """Print rows for people."""
+    """Print rows in a readable form."""
     for one in rows:
         beside = "" if one["ratio"] is None else f"  ({one['ratio']:.3g} x {one['baseline']:,.4g})"
         figure = f"{one['median']:,.4g} {one['unit']} {one['metric']}"

@@ -1,13 +1,12 @@
-"""Commits per second of three durable nodes in three processes, with PySyncObj beside them.
+"""Commit throughput of three durable nodes in three processes, compared with PySyncObj.
 
-Values of 256 bytes over loopback; the proposers are tasks within the leading process (embedded, no
-client in between), each of which waits for its result before it proposes again. `propose_many`
-hands over 1,024 at a time. The baseline is PySyncObj with its journal file, driven the same way
-with callbacks. It never flushes its journal, so it promises less; a second baseline makes it flush
-each entry, because it writes its journal entry by entry.
+Values have 256 bytes and are replicated over loopback. The proposers are tasks in the leader's
+process, and each waits for its result before it proposes again. `propose_many` submits 1,024
+commands at a time. The baseline is PySyncObj with a journal file, driven the same way through
+callbacks. It never flushes its journal, so a second baseline makes it flush after each entry.
 
-Beside rates stand the processor time of each commit, for the leader and its two followers, and how
-fast this machine is (`machine`): a rate by itself says little about another machine.
+The results also have the CPU time per commit of the leader and its followers, and the machine's
+calibration (see `machine`).
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ from conveyor_raft import RaftConfig, RaftNode
 PROPOSERS = (1, 64, 1_024)
 MANY = 1_024
 CASES = (*PROPOSERS, 0)
-"""How many propose at once; 0: `propose_many` of `MANY`, four times at once."""
+"""The numbers of concurrent proposers. 0 means four concurrent `propose_many` calls."""
 VALUE = b"x" * 256
 WARM_UP_SECONDS = 1.0
 START_SECONDS = 30.0
@@ -48,11 +47,11 @@ FIGURES = (
 )
 
 
-# ---------------------------------------------------------------------- a node of our own
+# conveyor-raft
 
 
 class Discard:
-    """The cheapest state machine: it counts."""
+    """A minimal state machine that only counts entries."""
 
     def __init__(self) -> None:
         self.state = 0
@@ -121,11 +120,11 @@ async def serve(
                     say(await measure(node, proposers, seconds))
 
 
-# ---------------------------------------------------------------------- a node of PySyncObj
+# PySyncObj
 
 
 def serve_pysyncobj(number: int, addresses: list[str], folder: Path, *, durable: bool) -> None:
-    """The same for PySyncObj, whose callbacks run in its own thread."""
+    """Run one PySyncObj node. Its callbacks run on its own thread."""
     from pysyncobj import SyncObj, SyncObjConf, replicated  # noqa: PLC0415 - may be missing
     from pysyncobj.journal import FileJournal  # noqa: PLC0415
 
@@ -167,7 +166,7 @@ def serve_pysyncobj(number: int, addresses: list[str], folder: Path, *, durable:
 def measure_callbacks(
     propose: Callable[..., None], outstanding: int, seconds: float
 ) -> dict[str, float]:
-    """The same as `measure`, for calls that end in a callback."""
+    """Like `measure`, for an API that reports results through callbacks."""
     latencies: list[float] = []
     begin = time.perf_counter()
     until = begin + seconds
@@ -197,13 +196,13 @@ def measure_callbacks(
     return summary(latencies, time.perf_counter() - begin)
 
 
-# ---------------------------------------------------------------------- the orchestra
+# Measurements
 
 
 def measure_kind(
     kind: str, cases: tuple[int, ...], runs: int, seconds: float
 ) -> dict[int, list[dict[str, float]]]:
-    """Measure each case a few times, on whichever node leads."""
+    """Measure each case `runs` times on the current leader."""
     cluster = Cluster(kind)
     try:
         results: dict[int, list[dict[str, float]]] = {}
@@ -216,7 +215,7 @@ def measure_kind(
 
 
 def measure_once(cluster: Cluster, case: int, seconds: float) -> dict[str, float]:
-    """Measure a case on the node that leads, and what each commit costs the processors."""
+    """Measure a case on the leader, including the CPU time per commit."""
 
     def used(node: NodeProcess) -> float:
         return processor_seconds(node.process.pid) * 1e6
@@ -225,7 +224,7 @@ def measure_once(cluster: Cluster, case: int, seconds: float) -> dict[str, float
     before = {number: used(node) for number, node in cluster.nodes.items()}
     began = time.monotonic()
     found: dict[str, float] = leader.ask("measure", case, seconds)
-    # Not every earlier commit's benchmark tells the count.
+    # The benchmarks of some earlier commits do not report the count.
     commits = max(found["rate"] * (time.monotonic() - began), 1)
     spent = {number: used(node) - before[number] for number, node in cluster.nodes.items()}
     followers = [one for number, one in spent.items() if number != leader.number]
@@ -243,7 +242,7 @@ def case_name(proposers: int) -> str:
 
 
 def run(runs: int, seconds: float) -> list[dict[str, Any]]:
-    """Measure ours and PySyncObj's, and the machine; return the rows."""
+    """Measure the machine, conveyor-raft and PySyncObj; return the result rows."""
     rows, python_us, flush_ms = machine.run()
     ours = measure_kind("commits", CASES, runs, seconds)
     peer: dict[int, list[dict[str, float]]] = {}
@@ -271,13 +270,13 @@ def run(runs: int, seconds: float) -> list[dict[str, Any]]:
 
 
 def in_flushes(name: str, measured: Sequence[dict[str, float]], flush_ms: float) -> dict[str, Any]:
-    """Return the row of how many flushes of the disk one durable write takes."""
+    """Return the latency of one durable write, relative to one disk flush."""
     p50 = [one["p50"] for one in measured]
     return row(f"{name}, in flushes of the disk", "p50", "ms", p50, flush_ms)
 
 
 def run_isolated(runs: int, seconds: float, cases: Sequence[int]) -> list[dict[str, Any]]:
-    """Measure `IsolatedRaftNode` and `RaftNode` in turns; return the rows."""
+    """Compare `IsolatedRaftNode` with `RaftNode` in alternating runs."""
     with Cluster("isolated") as isolated, Cluster("commits") as plain:
         return in_turns("IsolatedRaftNode", (isolated, plain), runs, seconds, cases)
 
@@ -285,10 +284,10 @@ def run_isolated(runs: int, seconds: float, cases: Sequence[int]) -> list[dict[s
 def run_beside(
     before: Earlier, runs: int, seconds: float, cases: Sequence[int]
 ) -> list[dict[str, Any]]:
-    """Measure `RaftNode` as it is and as it was at an earlier commit in turns; return the rows."""
+    """Compare `RaftNode` with that of an earlier commit in alternating runs."""
     rows, _, flush_ms = machine.run()
     with Cluster("commits") as today, Cluster("commits", before=before) as then:
-        name, clusters = f"beside {before.commit}", (today, then)
+        name, clusters = f"compared with {before.commit}", (today, then)
         rows += in_turns(name, clusters, runs, seconds, cases, flush_ms=flush_ms)
     return rows
 
@@ -302,9 +301,9 @@ def in_turns(
     *,
     flush_ms: float | None = None,
 ) -> list[dict[str, Any]]:
-    """Measure two clusters in turns, because the host has other things to do.
+    """Measure two clusters in alternating runs, so that background load affects both.
 
-    Return the rows of the first, each beside what the other took.
+    Returns the first cluster's rows, with the second as the baseline.
     """
     rows = []
     for proposers in cases:

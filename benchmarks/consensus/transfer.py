@@ -1,9 +1,8 @@
-"""A snapshot of a large state sent to a new node while the others write.
+"""Transfer a large snapshot to a lagging node while the cluster accepts writes.
 
-The state lives on disk, as files of 1 MiB that never change, so neither end may need memory for it.
-Measured: how fast the state travels (from the start of the empty node until it has applied the
-snapshot), what that adds to the latency of writes, and how far the memory of both ends grows. The
-limit it is held to is in the baseline: the latency without the transfer.
+The state consists of immutable 1 MiB files on disk, so neither end should need memory for it. The
+benchmark measures the transfer rate (from the node's start until it has applied the snapshot), the
+latency of writes, and the peak memory of both ends. The baseline is the latency without a transfer.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ PAUSE_SECONDS = 0.02
 
 
 class Blobs:
-    """A state of numbered files; the command is a number, or nothing for a write that is small."""
+    """A state of numbered files. A command is a file number, or empty for a small write."""
 
     def __init__(self, folder: Path) -> None:
         shutil.rmtree(folder, ignore_errors=True)
@@ -54,7 +53,7 @@ class Blobs:
         return write
 
     def restore(self, data: bytes) -> None:
-        raise AssertionError("it is given a file")
+        raise AssertionError("snapshots must be restored from a file")
 
     def restore_from(self, file: BinaryIO) -> None:
         numbers = []
@@ -124,7 +123,7 @@ async def _write(node: Any, seconds: float) -> dict[str, float]:
 
 
 def _peak_bytes() -> int:
-    """Return the most that this process ever had in memory, and begin to count anew."""
+    """Return this process's peak resident memory, and reset the peak."""
     for line in Path("/proc/self/status").read_text().splitlines():
         if line.startswith("VmHWM:"):
             peak = int(line.split()[1]) * 1024
@@ -158,6 +157,6 @@ def run(megabytes: int) -> list[dict[str, Any]]:
         row(case, "rate", "MiB/s", [megabytes / (restored - begin)]),
         row(case, "p50 of writes", "ms", [busy["p50"]], quiet["p50"]),
         row(case, "p99 of writes", "ms", [busy["p99"]], quiet["p99"]),
-        row(case, "most memory, sender", "MiB", [growth[0]]),
-        row(case, "most memory, receiver", "MiB", [growth[1]]),
+        row(case, "peak memory, sender", "MiB", [growth[0]]),
+        row(case, "peak memory, receiver", "MiB", [growth[1]]),
     ]

@@ -1,1 +1,1 @@
-"""What the benchmarks of the routers share: the sidecars that load them."""
+"""The parts of the router benchmark, and the sidecar clients that generate its load."""

@@ -1,4 +1,4 @@
-"""Three routers with default settings, and what they go through: terms, processor time."""
+"""A cluster of routers with default settings, with its terms and CPU time monitored."""
 
 from __future__ import annotations
 
@@ -29,10 +29,10 @@ class Routers:
     """A running cluster of routers.
 
     Attributes:
-        processes: The routers, in order of their ids.
-        admin: Answers whatever the leader answers, with a long time limit.
-        certificates: Of those who may call them; None: everybody may.
-        terms: The terms in which somebody was seen to lead since `watch` began.
+        processes: The routers, in ID order.
+        admin: A client of the leader, with a long timeout.
+        certificates: The issuer of client certificates, or None without authentication.
+        terms: The terms in which `watch` has seen a leader.
     """
 
     def __init__(
@@ -50,11 +50,11 @@ class Routers:
 
     @property
     def addresses(self) -> list[str]:
-        """Where they serve, in the order of their ids."""
+        """The routers' client addresses, in ID order."""
         return self.cluster.router_addresses
 
     async def leader(self) -> LocalProcess:
-        """Wait for a router that leads and has caught up."""
+        """Wait for a leader that has caught up."""
         found: list[LocalProcess] = []
 
         async def leads() -> bool:
@@ -70,7 +70,7 @@ class Routers:
         return found[0]
 
     async def watch(self) -> None:
-        """Note each term in which a router says that it leads, until cancelled."""
+        """Record each term that has a leader, until cancelled."""
         while True:
             for address in self.addresses:
                 with contextlib.suppress(ControlError):
@@ -80,10 +80,10 @@ class Routers:
             await asyncio.sleep(WATCH_PAUSE_S)
 
     async def command(self, *words: str) -> float:
-        """Run `conveyor` as a person would; return how many seconds it took.
+        """Run `conveyor` in a subprocess, and return its duration in seconds.
 
         Raises:
-            RuntimeError: it failed; with what it said.
+            RuntimeError: The command failed. The message includes its output.
         """
         began = time.monotonic()
         process = await asyncio.create_subprocess_exec(
@@ -100,12 +100,11 @@ class Routers:
 
 @contextlib.asynccontextmanager
 async def routers(count: int = 3, *, secured: bool = False) -> AsyncIterator[Routers]:
-    """Start routers with default settings in a folder of their own; stop them at the end, and if
-    this process is told to stop.
+    """Start routers in a temporary directory, and stop them on exit or SIGTERM.
 
     Args:
-        count: How many.
-        secured: Whoever calls them has to have a certificate, as beyond loopback.
+        count: The number of routers.
+        secured: Whether callers need a certificate, as they do between machines.
     """
     measuring = asyncio.current_task()
     assert measuring is not None
@@ -135,14 +134,14 @@ async def routers(count: int = 3, *, secured: bool = False) -> AsyncIterator[Rou
 
 
 async def cores(process: LocalProcess, seconds: float) -> float:
-    """Return how much of one core a process and its children use, over so many seconds."""
+    """Return the average number of cores that a process and its children use."""
     before, since = processor_seconds(process.pid), time.monotonic()
     await asyncio.sleep(seconds)
     return (processor_seconds(process.pid) - before) / (time.monotonic() - since)
 
 
 async def timed(work: Awaitable[object]) -> float:
-    """Await something; return how many seconds it took."""
+    """Await `work`, and return its duration in seconds."""
     began = time.monotonic()
     await work
     return time.monotonic() - began

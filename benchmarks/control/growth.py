@@ -1,7 +1,7 @@
-"""How the cost of the routers' work grows: ten times the work beside a tenth of it, as a picture.
+"""Plot how the routers' costs grow when the workload grows tenfold.
 
-Every row whose `baseline` is the same work at a tenth of the size becomes a point. In step with the
-work is ten; what may be a little more, because larger numbers are longer, ends at eleven.
+Each row whose `baseline` is the same work at a tenth of the size becomes a point. A ratio of 10 is
+linear growth. Up to 11 is accepted, because larger numbers take more bytes.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from typing import Any
 
 IN_STEP, MOST = 10.0, 11.0
 COSTS = frozenset({"s", "ms", "cores", "MB"})
-"""Units of what somebody pays; numbers of entries, repetitions and the like are none."""
+"""The units that denote costs, as opposed to counts of entries or retries."""
 
 
 def beside(found: list[dict[str, Any]], tenth: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Return the rows with what a tenth of the work has cost as their baseline."""
+    """Set each row's baseline to the cost at a tenth of the size."""
     costs = {one["metric"]: one["median"] for one in tenth if one["unit"] in COSTS}
     for one in found:
         if baseline := costs.get(one["metric"]):
@@ -26,7 +26,7 @@ def beside(found: list[dict[str, Any]], tenth: Iterable[dict[str, Any]]) -> list
 
 
 def draw(rows: Iterable[dict[str, Any]], file: Path) -> None:
-    """Draw how much more each row costs than its tenth; the file's suffix says in which format."""
+    """Plot each row's ratio to its baseline. The file's suffix selects the format."""
     import matplotlib  # noqa: PLC0415 - only pictures need it
 
     matplotlib.use("Agg")
@@ -45,6 +45,6 @@ def draw(rows: Iterable[dict[str, Any]], file: Path) -> None:
     axes.axvline(IN_STEP, color="#57606a", linestyle="--", linewidth=1)
     axes.set_yticks(range(len(drawn)), [name for _, name in drawn], fontsize=8)
     axes.set_xlim(0, max(12.0, *ratios) * 1.03)
-    axes.set_xlabel("times the cost for ten times the work; the dashed line is in step with it")
+    axes.set_xlabel("Relative cost of ten times the work (dashed line: linear growth)")
     axes.spines[["top", "right"]].set_visible(False)
     figure.savefig(file, metadata={"Date": None} if file.suffix == ".svg" else None)

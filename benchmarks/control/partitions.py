@@ -1,11 +1,11 @@
-"""A source with thousands of partitions beside one sidecar, in real processes over real sockets.
+"""Measure a source with thousands of partitions on one sidecar, in real processes.
 
-Each partition has one record, which the sink writes. Measured is how long it takes until every
-position is committed, what it costs, and whether the sidecar's heartbeats come in time meanwhile.
+Each partition has one record. The benchmark reports the time until every position is committed, the
+CPU time, and the longest gap between the sidecar's heartbeats.
 
     python benchmarks/control/partitions.py [--partitions 64 4096] [--json FILE]
 
-`measure` does it once and returns rows; it needs `benchmarks/` on the import path.
+To import this module, put `benchmarks/` on the import path.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _PROCESSES = {"router-1": "router", "many-sidecar": "sidecar", "many": "source a
 
 
 async def measure(partitions: int) -> list[dict[str, Any]]:
-    """Start a cluster of one router, let a source with so many partitions run, return rows."""
+    """Run a source with `partitions` partitions on one router; return the result rows."""
     with tempfile.TemporaryDirectory() as folder, LocalCluster(Path(folder)) as cluster:
         cluster.add_routers(1)
         script = str(Path(__file__).resolve())
@@ -83,7 +83,7 @@ async def _committed(
     silence_s = 0.0
     while True:
         await asyncio.sleep(0.5)
-        with contextlib.suppress(ControlError):  # a router may be busy, too
+        with contextlib.suppress(ControlError):  # The router may be overloaded too.
             (sidecar,) = (await admin.list("Sidecar")).resources
             last = sidecar.sidecar.last_heartbeat.ToMilliseconds() / 1000
             silence_s = max(silence_s, time.time() - last)
@@ -103,7 +103,7 @@ async def _committed(
 
 
 def serve(partitions: int) -> None:
-    """Be a source with so many partitions, and a sink."""
+    """Serve the source and the sink."""
 
     @source(name="many-source", partitions=[str(number) for number in range(partitions)])
     async def one_each(partition: str, resume: bytes | None):

@@ -1,8 +1,8 @@
-"""Pipelines by the thousand: does one leader last, and do commands answer?
+"""Measure leader stability and command latency with thousands of pipelines.
 
-Three routers with default settings take them in applies of 200; then nothing happens but what an
-operator asks for. Either no service of theirs is there, or one sidecar runs them all: each has read
-a record and waits for the next one.
+The pipelines are applied to three routers, 200 at a time. After that, the only load is operator
+commands. Either their services are missing, or one sidecar runs all of them, each idle after its
+first record.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ RUNNING_S = 300.0
 COMMANDS = (("get", "pipelines"), ("status",), ("status", "p7"), ("why", "p7"))
 ABSENT = {"source": "orders", "steps": ["a", "b", "c"], "sink": "show"}
 PRESENT = {"source": "many-source", "sink": "many-sink"}
-"""Names of `partitions.serve`."""
+"""The services that `partitions.serve` provides."""
 
 
 def pipelines(first: int, count: int, spec: dict[str, Any] = ABSENT) -> list[bytes]:
-    """Return the documents of `p<first>` and on, as routers take them."""
+    """Return canonical manifests for `count` pipelines, starting at `p<first>`."""
     said = {"apiVersion": "conveyor/v1", "kind": "Pipeline", "spec": spec}
     names = (f"p{number}" for number in range(first, first + count))
     return [Pipeline.of({**said, "metadata": {"name": name}}).canonical() for name in names]
 
 
 async def apply(running: Routers, count: int, spec: dict[str, Any] = ABSENT) -> float:
-    """Apply so many; return the seconds of the slowest apply."""
+    """Apply `count` pipelines, and return the seconds of the slowest call."""
     slowest = 0.0
     for first in range(0, count, AT_ONCE):
         documents = pipelines(first, min(AT_ONCE, count - first), spec)
@@ -44,7 +44,7 @@ async def apply(running: Routers, count: int, spec: dict[str, Any] = ABSENT) -> 
 
 
 async def waiting(count: int, seconds: float, *, secured: bool = False) -> list[dict[str, Any]]:
-    """Have so many pipelines wait for their services, and look on for so long."""
+    """Measure a cluster whose pipelines are waiting for their services."""
     async with routers(secured=secured) as running:
         slowest = await apply(running, count)
         figures = await looked_at(running, count, seconds, ABSENT)
@@ -56,7 +56,7 @@ async def waiting(count: int, seconds: float, *, secured: bool = False) -> list[
 
 
 async def present(count: int, seconds: float) -> list[dict[str, Any]]:
-    """Have so many pipelines run beside one sidecar, and look on for so long."""
+    """Measure a cluster whose pipelines are running on one sidecar."""
     async with routers() as running:
         script = str(Path(__file__).with_name("partitions.py"))
         running.cluster.add_service("many", [sys.executable, script, "--serve", "1"])
@@ -73,7 +73,7 @@ async def present(count: int, seconds: float) -> list[dict[str, Any]]:
                 await wait_until(condition, "all pipelines to run", timeout_seconds=RUNNING_S)
 
         async def last_runs() -> bool:
-            """To list all of them again and again would take more than to run them."""
+            """Poll only the last pipeline, because listing all would dominate the cost."""
             last = await running.admin.get("Pipeline", f"p{count - 1}")
             return last.pipeline.phase == "Running"
 
@@ -92,7 +92,7 @@ Figures = dict[tuple[str, str], list[float]]
 
 
 async def looked_at(running: Routers, count: int, seconds: float, spec: dict[str, Any]) -> Figures:
-    """Return how long commands take, what the leader uses for so long, and how many led."""
+    """Measure command latency, the idle leader's CPU use and the number of terms."""
     running.terms.clear()
     took: defaultdict[str, list[float]] = defaultdict(list)
     for turn in range(ASKED):

@@ -1,22 +1,20 @@
-"""What the leader's planner costs, without a cluster: a state in memory, and plans of it.
+"""Measure the leader's planner on an in-memory state, without a cluster.
 
-Each function measures one kind of work at a size and at ten times that size, and returns rows: the
-processor time of one thread, or, with `CALLS`, how many functions were called. Calls are the same
-on every machine. Time grows faster than they do once the state is larger than the processor's
-caches. The baseline of the larger size is what the smaller one took: ten is growth in proportion.
+Each function measures one kind of work at two sizes, a factor of ten apart. The cost is one
+thread's CPU time or, with `CALLS`, the number of function calls. Call counts are the same on every
+machine; time grows faster once the state exceeds the CPU caches. The smaller size is the baseline,
+so a ratio of 10 is linear growth.
 
-Both sizes are in memory and take turns, so the machine's good and bad moments concern both, and
-each finds the caches as the other has left them: a leader does other things between two plans, too.
-The ratio is the median of what the turns say: a processor that is twice as fast in some of them
-changes the times, but hardly their ratio.
-Garbage is collected as in a router's process.
+The two sizes alternate, so that background load affects both and neither has warm caches, as on a
+real leader. The reported ratio is the median of the per-run ratios. The garbage collector is tuned
+as in a router.
 
     following()   running pipelines: a new leader's first plan, then one change at a time
-    waiting()     pipelines whose services are not there: a leader that has nothing to do
-    sharing()     the partitions of one source over its instances
-    placing()     the instances of a stage over sidecars
+    waiting()     pipelines whose services are missing: an idle leader
+    sharing()     assigning one source's partitions to its instances
+    placing()     placing a stage's instances on sidecars
 
-`run()` does all of them.
+`run()` runs all of them.
 """
 
 from __future__ import annotations
@@ -56,7 +54,7 @@ Rows = list[dict[str, Any]]
 
 
 class World:
-    """A state that takes commands as they come."""
+    """A router state that applies commands directly."""
 
     def __init__(self) -> None:
         self.state = RouterState()
@@ -69,14 +67,14 @@ class World:
             apply_command(self.state, command, Moment(self._index, self._index))
 
     def put(self, *records: Record) -> None:
-        """Record what no command may say."""
+        """Store records directly, bypassing the commands' validation."""
         for record in records:
             self.state.put(record)
         self._index += 1
         self.state.commit(self._index, self._index)
 
     def give_out(self, commands: Sequence[RouterCommand]) -> None:
-        """Apply a plan of one pipeline, and give out its partitions however many there are."""
+        """Apply one pipeline's plan, ignoring the limit on the number of partitions."""
         parts = [one for each in commands for one in getattr(each, "commands", (each,))]
         given = [one for one in parts if isinstance(one, RouterCommand.AssignSourcePartitions)]
         self.apply(*(one for one in parts if one not in given))
@@ -129,13 +127,13 @@ class World:
         )
 
     def settle(self, planner: Replanner) -> None:
-        """Record what the planner says until it says nothing."""
+        """Apply the planner's commands until it has no more."""
         while commands := planner.plan(self.state):
             self.apply(*commands)
 
 
 def names_of(number: int) -> list[str]:
-    """Return the services of pipeline `number`: ten pipelines share theirs."""
+    """Return the services of pipeline `number`. Ten pipelines share each set."""
     return [f"{stage}{number // 10}" for stage in STAGES]
 
 
@@ -154,13 +152,13 @@ def calls(work: Callable[[], object]) -> float:
 
 
 class Cost(NamedTuple):
-    """What is measured of a piece of work."""
+    """A cost metric, and the function that measures it."""
 
     metric: str
     unit: str
     of: Callable[[Callable[[], object]], float]
     runs: int
-    """How often the same is measured."""
+    """The number of repetitions."""
 
 
 TIME = Cost("processor time", "ms", processor_ms, runs=9)
@@ -173,14 +171,13 @@ def measure(
     cost: Cost,
     work: Callable[[int], Iterator[tuple[str, float]]],
 ) -> Rows:
-    """Return the rows of what `work` measures at each size, every larger one beside the first.
+    """Return the result rows of `work` at each size.
 
     Args:
-        case: With `{}` for the size.
-        sizes: The first one is what the others are measured by.
-        cost: What `work` measures.
-        work: Yields names of figures and costs, each name as often as it was measured, and in the
-            same order at each size.
+        case: The case's name, with `{}` for the size.
+        sizes: The sizes. The first is the baseline.
+        cost: The metric that `work` reports.
+        work: Yields a name and a cost for each measurement, in the same order at each size.
     """
     measured: dict[int, dict[str, list[float]]] = {size: defaultdict(list) for size in sizes}
     for turn in zip(*map(work, sizes), strict=True):
@@ -248,7 +245,7 @@ def _following(cost: Cost, size: int) -> Iterator[tuple[str, float]]:
 
 
 def waiting(sizes: Sequence[int] = (10_000,), cost: Cost = TIME) -> Rows:
-    """Pipelines that wait for their services: what the leader spends on looking again."""
+    """Measure the periodic replanning of pipelines that are waiting for their services."""
     return measure("{} waiting pipelines", sizes, cost, partial(_waiting, cost))
 
 
@@ -259,16 +256,15 @@ def _waiting(cost: Cost, size: int) -> Iterator[tuple[str, float]]:
     world.settle(planner)
     seen = Observations()
     for _ in range(20):
-        yield "a look, each 5 s", cost.of(lambda: planner.plan(world.state, seen, 1))
+        yield "periodic check, every 5 s", cost.of(lambda: planner.plan(world.state, seen, 1))
 
 
 def sharing(
     sizes: Sequence[int] = (5_000, 50_000), cost: Cost = TIME, *, instances: int = 50
 ) -> Rows:
-    """A source's partitions over its instances: given out at first, looked at again, and given to
-    the others when one instance is gone.
+    """Measure assigning partitions: initially, unchanged, and after losing an instance.
 
-    The sizes are above what a source may have, so that the planner alone is measured.
+    The sizes exceed the limit for a source, so that the planner dominates the cost.
     """
 
     def work(size: int) -> Iterator[tuple[str, float]]:
@@ -281,9 +277,9 @@ def sharing(
         for service in list(world.state.services.values()):
             if service.service_name == "in":
                 world.put(replace(service, partitions=partitions))
-        yield from planned("given out", world)
+        yield from planned("first assignment", world)
         world.give_out(plan(world.state))
-        yield from planned("looked at again", world)
+        yield from planned("unchanged", world)
         world.apply(RouterCommand.DeregisterSidecar(sidecar_id="s0"))
         yield from planned("without one instance", world)
 
@@ -295,7 +291,7 @@ def sharing(
 
 
 def placing(sizes: Sequence[int] = (1_000, 10_000), cost: Cost = TIME) -> Rows:
-    """Two services beside each sidecar, all for one stage each: who runs the instances."""
+    """Measure placing a stage's instances on sidecars that have two services each."""
 
     def work(size: int) -> Iterator[tuple[str, float]]:
         world = World()
@@ -312,7 +308,7 @@ def placing(sizes: Sequence[int] = (1_000, 10_000), cost: Cost = TIME) -> Rows:
 
 
 def run(size: int = 1_000, cost: Cost = TIME) -> Rows:
-    """Return the rows of all, for so many pipelines and what a cluster has beside them."""
+    """Run all measurements for a cluster of `size` pipelines."""
     tune_garbage_collector()
     return [
         *following((size // 10, size), cost),

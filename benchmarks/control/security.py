@@ -1,4 +1,4 @@
-"""Certificates for a cluster that is measured: an authority in a folder, and who it vouches for."""
+"""A certificate authority for benchmark clusters."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ OPERATOR = Principal(Role.OPERATOR, "bench")
 
 
 class Certificates:
-    """Issues certificates from an authority that routers and crowds of sidecars share.
+    """Issues certificates from a CA that the routers and the sidecar clients share.
 
     Args:
-        folder: Has the authority; it is made if there is none.
+        folder: The CA's directory. The CA is created if it does not exist.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -33,25 +33,25 @@ class Certificates:
 
     @property
     def environment(self) -> dict[str, str]:
-        """What routers are told, so that everybody has to prove who he is, on loopback too."""
+        """The router settings that require mutual TLS, even on loopback."""
         return {
             "CONVEYOR_SECURITY__CA": str(self._authority_pem),
             "CONVEYOR_SECURITY__CA_KEY": str(self._key),
         }
 
     def security(self, principal: Principal = OPERATOR) -> CallSecurity:
-        """Return what somebody needs to call the routers."""
+        """Return the credentials with which `principal` calls the routers."""
         presented = self._present(principal)
         return CallSecurity(router_name(TRUST_DOMAIN), lambda: presented)
 
     def log_in(self, routers: list[str]) -> dict[str, str]:
-        """Give the command line an identity; return the variables that tell it where."""
+        """Create an identity for the CLI, and return the environment that selects it."""
         folder = self.files(OPERATOR).key.parent
         Cluster(TRUST_DOMAIN, tuple(routers)).write(folder)
         return {"CONVEYOR_IDENTITY": str(folder)}
 
     def files(self, principal: Principal) -> IdentityFiles:
-        """Return somebody's certificate and key as files."""
+        """Return a principal's certificate and key as files."""
         files = IdentityFiles.within(self.folder / principal.name)
         if not files.complete:
             presented = self._present(principal)

@@ -1,21 +1,20 @@
-"""Many sidecars at once: the clients of the product, in a process of their own, over real sockets.
+"""Load the routers with many sidecar clients, from a separate process over real sockets.
 
-A crowd has any number of sidecars. Each has its own connections, client (`SidecarClient`) and
-session (`ClusterSession`), so it registers, watches its table, sends heartbeats and repeats itself
-as a sidecar does; only the services beside it are made up. Nothing listens at their addresses.
+Each sidecar in a `Crowd` has its own connections, `SidecarClient` and `ClusterSession`. It
+registers, watches its routing table, sends heartbeats and retries like a real sidecar. Only its
+services are fake: nothing listens at their addresses.
 
 With `benchmarks/` on the import path:
 
     async with Crowd(router_addresses, sidecars=1000, services=2) as crowd:
-        figures = await crowd.register()         # all at the same moment; returns when all are
-        figures = await crowd.observe(20)        # heartbeats, tables, repeats in so many seconds
-        figures = await crowd.heard()            # until each had a new heartbeat answered
-        counts = await crowd.watches()           # how many watch their table at which router
-        await crowd.silence(6)                   # so many die without a word
+        figures = await crowd.register()         # register all at once
+        figures = await crowd.observe(20)        # count calls and tables for 20 seconds
+        figures = await crowd.heard()            # wait for a new heartbeat from each
+        counts = await crowd.watches()           # count the table watches at each router
+        await crowd.silence(6)                   # simulate the crash of six sidecars
 
-`health` tells what the routers have recorded, and `storm` does a whole measurement and returns
-rows. All times are seconds unless a name says `_ms`.
-From the shell, against a cluster of three with default settings that is started for it:
+`health` returns the routers' view of the sidecars, and `storm` runs a whole measurement. Times are
+in seconds unless a name ends in `_ms`. To run it against a new cluster of three routers:
 
     python benchmarks/control/sidecars.py [--sidecars 100 1000] [--services 2] [--secured]
 """
@@ -55,24 +54,24 @@ from conveyor_sidecar.cluster_client.session import ClusterSession
 from conveyor_sidecar.discovery import DescribedService, FoundProcess
 
 HEARTBEAT_S = 5.0
-"""As the default setting of a sidecar."""
+"""A sidecar's default heartbeat interval."""
 LEASES_LAST_S = 10.0
-"""At least, by default."""
+"""The minimum duration of a lease with default settings."""
 REGISTER, HEARTBEAT = "RegisterSidecarRequest", "SidecarHeartbeatRequest"
 _PASSED_ON = frozenset({"ok", "not_leader", "not_ready"})
-"""Answers after which asking again repeats nothing: it was not begun."""
+"""Response codes after which another call does not repeat any work."""
 _MESSAGE_BYTES_MAX = 16 * 1024 * 1024
 _LINE_BYTES_MAX = 1024 * 1024
 
 
 class Tally:
-    """What the calls of all sidecars came to since `clear`."""
+    """Call statistics of all sidecars since the last `clear`."""
 
     def __init__(self) -> None:
         self.clear()
 
     def clear(self) -> None:
-        """Count from here."""
+        """Reset the statistics."""
         self.answers: Counter[tuple[str, str]] = Counter()
         self.latencies: defaultdict[str, list[float]] = defaultdict(list)
         self.tables = 0
@@ -92,7 +91,7 @@ class Tally:
 
 
 class CountingChannel(LeaderChannel):
-    """A channel with connections of its own that counts what is sent, repetitions included."""
+    """A channel with its own connections that counts calls, including retries."""
 
     def __init__(
         self, endpoints: Sequence[str], number: int, tally: Tally, security: CallSecurity | None
@@ -102,7 +101,7 @@ class CountingChannel(LeaderChannel):
         super().__init__(endpoints, message_bytes_max=size, security=security)
         self._tally = tally
         self.heard_s = 0.0
-        """When the newest heartbeat that was answered began."""
+        """The start time of the latest successful heartbeat."""
 
     async def call(self, method: Any, request: Any, **options: Any) -> Any:
         """Call as a `LeaderChannel` does."""
@@ -170,26 +169,26 @@ class Sidecar:
 
     @property
     def lives(self) -> bool:
-        """Whether it speaks, or will."""
+        """Whether the sidecar is running or has yet to start."""
         return self._running is None or not self._running.done()
 
     @property
     def heard_s(self) -> float:
-        """When its newest heartbeat that was answered began."""
+        """The start time of the latest successful heartbeat."""
         return self._channel.heard_s
 
     @property
     def watched(self) -> str:
-        """The router that it watches its table at."""
+        """The router from which it watches its table."""
         return self._channel.watched or "none"
 
     def start(self) -> None:
-        """Begin to live, with a registration."""
+        """Start the session and register."""
         self._running = asyncio.create_task(self._session.run())
         self._session.register_soon()
 
     async def silence(self) -> None:
-        """Die without a word to the routers."""
+        """Stop without deregistering."""
         if self._running is not None:
             self._running.cancel()
             await asyncio.wait([self._running])
@@ -210,7 +209,7 @@ class Sidecar:
 
 
 class Served:
-    """The crowd within its own process, commanded by lines of JSON."""
+    """The crowd's subprocess side, controlled by JSON lines."""
 
     def __init__(
         self,
@@ -227,7 +226,7 @@ class Served:
         ]
 
     async def run(self) -> None:
-        """Obey until the standard input ends."""
+        """Execute commands until standard input is closed."""
         lines = asyncio.StreamReader(limit=_LINE_BYTES_MAX)
         loop = asyncio.get_running_loop()
         await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
@@ -245,7 +244,7 @@ class Served:
         began, used = time.perf_counter(), time.process_time()
         for one in self._sidecars:
             one.start()
-            await asyncio.sleep(0)  # real ones do not wait for each other before they connect
+            await asyncio.sleep(0)  # Real sidecars connect independently.
         waiting = [asyncio.create_task(one.registered.wait()) for one in self._sidecars]
         done, late = await asyncio.wait(waiting, timeout=timeout_s)
         for task in late:
@@ -270,7 +269,7 @@ class Served:
         }
 
     async def do_heard(self, timeout_s: float) -> dict[str, Any]:
-        """Wait until each living one has had a heartbeat answered that began after this moment."""
+        """Wait until each running sidecar has completed a new heartbeat."""
         self._tally.clear()
         began, used = time.perf_counter(), time.process_time()
         waiting = [one for one in self._sidecars if one.lives]
@@ -289,7 +288,7 @@ class Served:
         return dict(Counter(one.watched for one in self._sidecars if one.lives))
 
     async def do_silence(self, count: int) -> dict[str, Any]:
-        """Let some die."""
+        """Stop `count` sidecars without deregistering them."""
         dying = [one for one in self._sidecars if one.lives][:count]
         await asyncio.gather(*(one.silence() for one in dying))
         return {"silenced": len(dying)}
@@ -311,7 +310,7 @@ class Crowd:
         name: str = "crowd",
         certificates: Certificates | None = None,
     ) -> None:
-        """Prepare; `name` tells the sidecars of one crowd from those of another."""
+        """Build the command. `name` is the prefix of this crowd's sidecar IDs."""
         self._command = [
             *(sys.executable, __file__, "--serve", ",".join(endpoints), "--name", name),
             *("--sidecars", str(sidecars), "--services", str(services)),
@@ -332,41 +331,41 @@ class Crowd:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """End the process: all of its sidecars fall silent."""
+        """Kill the process, which stops all its sidecars."""
         assert self._process is not None
         if self._process.returncode is None:
             self._process.kill()
         await self._process.communicate()
 
     async def register(self, timeout_s: float = 120.0) -> dict[str, Any]:
-        """Let all register at the same moment and go on to live; return when they are registered.
+        """Start all sidecars at once, and wait until they are registered.
 
         Returns:
-            `registered` sidecars after `seconds`; calls that were `sent`, `answered` and
-            `repeated` (after an answer that left open whether it was done); `codes` of the
-            answers; `p50_ms` and `p99_ms` of the answered calls.
+            The number of `registered` sidecars and the `seconds` taken; the numbers of calls
+                `sent`, `answered` and `repeated` (retried after an unknown outcome); the response
+                `codes`; and `p50_ms` and `p99_ms` of the successful calls.
         """
         return await self._ask("register", timeout_s)
 
     async def observe(self, seconds: float) -> dict[str, Any]:
-        """Return `heartbeats` and `registrations` (as `register`) and `tables` of so long."""
+        """Return the `heartbeats`, `registrations` and `tables` of the next `seconds`."""
         return await self._ask("observe", seconds)
 
     async def heard(self, timeout_s: float = 60.0) -> dict[str, Any]:
-        """Wait until every living sidecar has a new heartbeat answered.
+        """Wait until every running sidecar has completed a new heartbeat.
 
         Returns:
-            As `register`, of heartbeats; `seconds` that it took, and how many were `unheard` when
-            the time was over.
+            Heartbeat statistics in the format of `register`, the `seconds` taken, and the number of
+                sidecars still `unheard` at the timeout.
         """
         return await self._ask("heard", timeout_s)
 
     async def watches(self) -> dict[str, int]:
-        """Return at which router how many sidecars watch their tables."""
+        """Return the number of table watches at each router."""
         return await self._ask("watches")
 
     async def silence(self, count: int) -> None:
-        """Let so many sidecars die at one moment, without a word to the routers."""
+        """Stop `count` sidecars at once without deregistering them."""
         await self._ask("silence", count)
 
     async def _ask(self, *command: Any) -> dict[str, Any]:
@@ -396,10 +395,10 @@ async def health(admin: RouterAdminClient) -> dict[str, int]:
 
 
 class Verdicts:
-    """Which sidecars the routers recorded as silent or removed, while it is entered.
+    """Collects the sidecars that the routers declare silent or remove.
 
-    It begins to look after `LEASES_LAST_S`: nobody is silent for long enough before, and to tell of
-    each registration would take part of the routers' time.
+    It starts watching after `LEASES_LAST_S`. No lease can expire earlier, and streaming the
+    registration events would add to the routers' load.
     """
 
     def __init__(self, admin: RouterAdminClient) -> None:
@@ -408,12 +407,12 @@ class Verdicts:
         self._watching: asyncio.Task[None] | None = None
 
     async def __aenter__(self) -> Self:
-        """Watch from here."""
+        """Start watching."""
         self._watching = asyncio.create_task(self._watch())
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """Watch no longer."""
+        """Stop watching."""
         assert self._watching is not None
         self._watching.cancel()
         await asyncio.wait([self._watching])
@@ -438,16 +437,16 @@ async def storm(
     kill: Callable[[str], object] | None = None,
     certificates: Certificates | None = None,
 ) -> list[dict[str, Any]]:
-    """Let sidecars register at the same moment with running routers; return rows.
+    """Register many sidecars at once with running routers, and return the result rows.
 
     Args:
-        endpoints: Client addresses of all routers.
-        pids: Their processes, whose processor time is measured.
-        sidecars: How many.
-        services: Beside each.
-        kill: Ends the router at an address. With it the leader dies in the end, and it is measured
-            when the next one has answered the heartbeats of all.
-        certificates: Of a secured cluster.
+        endpoints: The client addresses of all routers.
+        pids: The router processes, whose CPU time is measured.
+        sidecars: The number of sidecars.
+        services: Services per sidecar.
+        kill: Kills the router at an address. If given, the leader is killed at the end, and the
+            time until the next leader has heard from every sidecar is measured.
+        certificates: The CA of a secured cluster.
     """
     security = None if certificates is None else certificates.security()
     async with LeaderChannel(endpoints, security=security) as channel:
@@ -487,7 +486,7 @@ async def storm(
         ("recorded as silent", ""): len(verdicts.silent),
         ("not healthy in the end", ""): sidecars - recorded.get("healthy", 0),
         ("heartbeat, p99", "ms"): after["heartbeats"]["p99_ms"],
-        ("routers' processors while they live", ""): used / after["seconds"],
+        ("routers' CPU cores in steady state", ""): used / after["seconds"],
         ("watches at the busiest router", ""): max(watches.values()),
     }
     if heard is not None:
@@ -501,7 +500,7 @@ async def storm(
 
 
 async def measure(sidecars: int, services: int, *, secured: bool = False) -> list[dict[str, Any]]:
-    """Start a cluster of three with default settings, and return the rows of `storm` at it."""
+    """Run `storm` against a new cluster of three routers with default settings."""
     async with routers(secured=secured) as running:
         at = dict(zip(running.addresses, running.processes, strict=True))
         return await storm(
@@ -515,18 +514,18 @@ async def measure(sidecars: int, services: int, *, secured: bool = False) -> lis
 
 
 def main() -> int:
-    """Be a crowd, or measure with crowds."""
+    """Run the benchmark, or a crowd's subprocess."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--sidecars", type=int, nargs="+", default=[100, 1000])
-    parser.add_argument("--services", type=int, default=2, help="beside each sidecar")
+    parser.add_argument("--services", type=int, default=2, help="Services per sidecar.")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the rows to this file")
-    parser.add_argument("--secured", action="store_true", help="everybody has a certificate")
+    parser.add_argument("--secured", action="store_true", help="Use mutual TLS.")
     parser.add_argument("--serve", help=argparse.SUPPRESS)
     parser.add_argument("--name", help=argparse.SUPPRESS)
     parser.add_argument("--authority", type=Path, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.serve:
-        logging.disable()  # a thousand sidecars would say the same
+        logging.disable()  # A thousand sidecars would log the same messages.
         endpoints = options.serve.split(",")
         certificates = None if options.authority is None else Certificates(options.authority)
         crowd = Served(endpoints, options.sidecars[0], options.services, options.name, certificates)

@@ -1,16 +1,14 @@
-"""What sidecars' tables cost: how soon all have theirs, and what the router and the wire pay.
+"""Measure the latency, CPU time and traffic of distributing routing tables.
 
-One router in this process, with real gRPC, the real state machine and a router's garbage
-collection; its Raft has no disk and no peers. A second process watches the tables of all sidecars
-as new sidecars do, and only counts what comes. Half of the services run a pipeline with as many
-replicas as there are sidecars. Plans are made before the clock runs: what they cost is no part of
-this.
+One router runs in this process, with real gRPC, the real state machine and a router's garbage
+collector settings. Its Raft node has no disk and no peers. A second process watches every sidecar's
+table and counts the updates. Half of the services run a pipeline with one replica per sidecar.
+Planning is excluded from the measurement.
 
     python benchmarks/control/tables.py [--sidecars 1000] [--pipelines 1000] [--json FILE]
 
-`run` returns the rows of this, and `run_answers` those of the command line's answers. `baseline` is
-the same with a tenth of the sidecars or pipelines, so `ratio` says how the cost grows: ten is in
-step with the work.
+`run` measures the tables, and `run_answers` measures CLI commands. The baseline is a tenth of the
+sidecars or pipelines, so a ratio of 10 is linear growth.
 """
 
 from __future__ import annotations
@@ -46,12 +44,12 @@ COMMANDS = ("status", "get pipelines", "get services", "why p7", "get pipelines 
 CONNECTIONS = 20
 PATIENCE_S = 300.0
 RUNS = 3
-"""of each size: a tenth of the work is over so soon that a hiccup of the machine doubles it."""
+"""Runs per size. The small size is so short that one stall of the machine can double it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Cost:
-    """Of one change, until every sidecar has the table that follows from it."""
+    """The cost of one change, until every sidecar has the resulting table."""
 
     seconds: float
     processor_s: float
@@ -60,7 +58,7 @@ class Cost:
 
 
 class _Watchers:
-    """In the second process: streams for all sidecars, of which it notes the newest revision."""
+    """Watches all sidecars' tables in the second process, and tracks their revisions."""
 
     def __init__(self) -> None:
         self.told: dict[str, int] = {}
@@ -128,7 +126,7 @@ class _Bench:
         self.sidecar_ids = [f"sidecar-{number:05}.example" for number in range(sidecars)]
 
     def registration(self, number: int, boot_id: str) -> RouterCommand:
-        """Return what a sidecar says when it starts; the first one has the source and the sink."""
+        """Return a sidecar's registration. The first sidecar has the source and the sink."""
         sidecar_id = self.sidecar_ids[number]
         kinds = [("step", ServiceType.TRANSFORM), ("other", ServiceType.TRANSFORM)]
         if number == 0:
@@ -149,14 +147,14 @@ class _Bench:
         )
 
     async def planned(self) -> list[RouterCommand]:
-        """Return what the planner would have recorded now."""
+        """Return the commands that the planner would propose now."""
         state = await self._router.state()
         ended = {(row.pipeline_id, row.stage, row.index) for row in state.instances.values()}
         seen = Observations(worked_off=frozenset(ended))
         return plan(state, seen, self._router.plane.wall_ms())
 
     async def propose(self, commands: Iterable[RouterCommand]) -> None:
-        """Have them agreed on, many at a time."""
+        """Commit the commands, 50 at a time."""
         waiting: list[Any] = []
         for command in commands:
             waiting.append(self._router.plane.propose(command))
@@ -166,7 +164,7 @@ class _Bench:
         await asyncio.gather(*waiting)
 
     async def cost(self, commands: Iterable[RouterCommand]) -> Cost:
-        """Propose, and wait until every sidecar was told of the outcome."""
+        """Propose the commands, and wait until every sidecar has the new table."""
         begun_s, used_s = time.monotonic(), time.process_time()
         await self.propose(commands)
         assert self._pipe is not None
@@ -185,7 +183,7 @@ class _Bench:
 
 
 async def measure(sidecars: int, steps: Sequence[str] = ("step",)) -> dict[str, Cost]:
-    """Return the costs with so many sidecars, by what happens; each runs a replica of each step."""
+    """Return the cost of each change. Every sidecar runs one replica of each step."""
     costs: dict[str, Cost] = {}
     context = multiprocessing.get_context("spawn")
     async with router_cluster() as (router,):
@@ -212,10 +210,10 @@ async def measure(sidecars: int, steps: Sequence[str] = ("step",)) -> dict[str, 
 
 
 async def answers(pipelines: int) -> dict[str, float]:
-    """Return how many seconds of processor time an answer takes, by command.
+    """Return the CPU seconds of each CLI command.
 
-    That is the router and the command together, which begins with a second of imports. Each of the
-    pipelines has three stages, which one sidecar runs.
+    This covers the router and the command, including about a second of imports. Each pipeline has
+    three stages on one sidecar.
     """
     async with router_cluster() as (router,):
         bench = _Bench(router, pipelines)
@@ -260,7 +258,7 @@ async def answers(pipelines: int) -> dict[str, float]:
 
 
 def _used_s() -> float:
-    """Processor time of this process and of the children that have ended."""
+    """Return the CPU time of this process and its exited children."""
     children = resource.getrusage(resource.RUSAGE_CHILDREN)
     return time.process_time() + children.ru_utime + children.ru_stime
 
@@ -274,7 +272,7 @@ def _pipeline(name: str, **spec: Any) -> RouterCommand:
 
 
 def run(sidecars: int = 1_000) -> list[dict[str, Any]]:
-    """Measure with a tenth of the sidecars and with all, in turns; return the rows."""
+    """Measure a tenth of the sidecars and all of them, in alternating runs."""
     tune_garbage_collector()
     few: list[dict[str, Cost]] = []
     many: list[dict[str, Cost]] = []
@@ -319,7 +317,7 @@ def run_answers(pipelines: int = 1_000) -> list[dict[str, Any]]:
 
 
 def main() -> int:
-    """Run from the shell."""
+    """Run the benchmark and return the exit code."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--sidecars", type=int, default=1_000)
     parser.add_argument("--pipelines", type=int, default=1_000)

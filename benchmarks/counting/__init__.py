@@ -1,1 +1,1 @@
-"""What `checkpoint.py` measures: services that count, and the processes around them."""
+"""The services and processes that `checkpoint.py` measures."""

@@ -1,4 +1,4 @@
-"""Checkpoints of a large state, by the commands that an operator types."""
+"""Measure checkpoints of a large state through the CLI."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ FILL_S = 1_800.0
 LOOK_S = 0.05
 
 Figures = dict[tuple[str, str], list[float]]
-"""By metric and unit."""
+"""Values by metric and unit."""
 
 
 async def measure(site: Site, mebibytes: int, value_bytes: int) -> dict[str, Figures]:
-    """Return the figures of each step, with a state whose values are so large together."""
+    """Return the figures of each step, for a state with `mebibytes` of values."""
     keys = mebibytes * MIB // value_bytes
     changed = int(keys * CHANGED_SHARE)
     steps: dict[str, Figures] = {}
@@ -53,7 +53,7 @@ async def measure(site: Site, mebibytes: int, value_bytes: int) -> dict[str, Fig
 
 
 async def _command(site: Site, *words: str) -> tuple[dict[str, Any], Figures]:
-    """Run `conveyor`; return what it has printed, and what that has cost."""
+    """Run `conveyor`, and return its JSON output and its cost."""
     service = site.cluster.processes["transform"].pid
     began, before = time.monotonic(), processor_seconds(service)
     command = await asyncio.create_subprocess_exec(
@@ -68,11 +68,11 @@ async def _command(site: Site, *words: str) -> tuple[dict[str, Any], Figures]:
             own_s = processor_seconds(command.pid)
         await asyncio.wait([ended], timeout=LOOK_S)
     if command.returncode:
-        raise RuntimeError(f"conveyor {' '.join(words)} has ended with {command.returncode}")
+        raise RuntimeError(f"conveyor {' '.join(words)} exited with code {command.returncode}")
     told = json.loads(ended.result()[0])
     figures = {
-        ("the command takes", "s"): [time.monotonic() - began],
-        ("the pipeline rests", "s"): [told["rested_seconds"]],
+        ("duration", "s"): [time.monotonic() - began],
+        ("pipeline paused", "s"): [told["rested_seconds"]],
         ("processor time of the command", "s"): [own_s],
         ("processor time of the transform", "s"): [processor_seconds(service) - before],
         ("memory of the command", "MiB"): [own_mib],
@@ -84,7 +84,7 @@ async def _command(site: Site, *words: str) -> tuple[dict[str, Any], Figures]:
 
 
 def _mebibytes(pid: int, field: str) -> float:
-    """Return a figure of a process's memory; 0 for one that has ended."""
+    """Return a memory field of a process in MiB, or 0 if the process has exited."""
     for line in Path(f"/proc/{pid}/status").read_text().splitlines():
         if line.startswith(f"{field}:"):
             return int(line.split()[1]) / 1024

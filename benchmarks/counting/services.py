@@ -1,7 +1,7 @@
-"""Services that count, as a user writes them: `python services.py source|transform|sink PORT`.
+"""SDK services that count: `python services.py source|transform|sink PORT`.
 
-Each kind has one that promises nothing about a second attempt, and one that does everything once.
-Their SQLite files are in the folder that COUNTING names.
+The `plain_` services do not handle redelivery; the others process each record exactly once. Their
+SQLite files are in the directory that `COUNTING` names.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ sold: Counter[int] = Counter()
 
 @source(stable_offsets=True)
 async def sales(resume: int | None, ctx: Context) -> AsyncIterator[tuple[dict, int]]:
-    """Sales without end; the configuration says of how many products, and how many a second."""
+    """Emit endless sales, with the configured number of products and rate."""
     products, pause = int(ctx.config["products"]), 1 / float(ctx.config.get("rate", "inf"))
     for number in itertools.count(resume or 0):
         yield {"product": number * 7_919 % products, "made": time.time()}, number
@@ -51,7 +51,7 @@ async def lines(resume: int | None, ctx: Context) -> AsyncIterator[tuple[bytes, 
 
 @source(stable_offsets=True)
 async def edits(resume: int | None, ctx: Context) -> AsyncIterator[tuple[int, int]]:
-    """Each of so many keys, then keys from all over; as many in all as the file `edits` says."""
+    """Emit each key once, then scattered keys, up to the total in the file `edits`."""
     keys, wanted = int(ctx.config["keys"]), 0
     for number in itertools.count(resume or 0):
         while number >= wanted:
@@ -62,14 +62,14 @@ async def edits(resume: int | None, ctx: Context) -> AsyncIterator[tuple[int, in
 
 @transform
 def plain_count(sale: dict) -> dict:
-    """How many of a product were sold until then, as this process remembers it."""
+    """Add the product's running count, kept in memory."""
     sold[sale["product"]] += 1
     return {**sale, "count": sold[sale["product"]], "process": os.getpid()}
 
 
 @transform(database=known)
 def count(sale: dict, state: State) -> dict:
-    """The same, whatever is killed."""
+    """Add the product's running count, kept in durable state."""
     products = state.values("products")
     products[sale["product"]] = so_far = products.get(sale["product"], 0) + 1
     return {**sale, "count": so_far, "process": os.getpid()}
@@ -77,14 +77,14 @@ def count(sale: dict, state: State) -> dict:
 
 @transform(database=known)
 def words(lines: list[str], state: State) -> list[None]:
-    """Count words; the totals are given out at the end."""
+    """Count words. The totals are emitted at the end of input."""
     state.values("words").add(Counter(" ".join(lines).split()))
     return [None] * len(lines)
 
 
 @transform(database=known)
 def profiles(keys: list[int], state: State, ctx: Context) -> list[None]:
-    """Keep another random text for each key; the configuration says of how many bytes."""
+    """Store a new random string of the configured size for each key."""
     kept, size = state.values("profiles"), int(ctx.config["bytes"])
     for key in keys:
         kept[key] = os.urandom(size // 2).hex()
@@ -93,7 +93,7 @@ def profiles(keys: list[int], state: State, ctx: Context) -> list[None]:
 
 @words.at_end
 def totals(state: State) -> Iterator[dict]:
-    """How often each word was there."""
+    """Emit each word's count."""
     for word, count in state.values("words").items():
         yield {"word": word, "count": count}
 
@@ -108,7 +108,7 @@ def plain_table() -> sqlite3.Connection:
 
 @sink
 def plain_rows(sales: list[dict]) -> None:
-    """A row for each sale, at least."""
+    """Write at least one row per sale."""
     with plain_table() as table:
         table.executemany(ROWS.format("plain_rows"), sales)
 

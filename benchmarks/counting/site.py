@@ -1,4 +1,4 @@
-"""The processes around the services that count, and pipelines through them."""
+"""Run the counting services in a cluster, and apply pipelines to it."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ from conveyor_grpc.errors import ControlError
 from conveyor_registry.model import Pipeline
 
 SERVICES = 10
-"""That `services.py` has in all."""
+"""The number of services in `services.py`."""
 TIMEOUT_S = 240.0
 LOOK_S = 0.2
-"""To ask for the state of a pipeline costs a router something."""
+"""The poll interval. Each status request adds load to the router."""
 TABLES = (
     "CREATE TABLE rows (product, count, made, process)",
     "CREATE TABLE plain_rows (product, count, made, process)",
@@ -34,11 +34,11 @@ TABLES = (
 
 
 class Site:
-    """A router, the three service processes, and one sidecar beside all of them.
+    """A router, the three service processes, and one sidecar for all of them.
 
     Args:
-        folder: For logs, data and tables.
-        apart: The transform has a sidecar of its own, so that both can be killed.
+        folder: The directory for logs, data and tables.
+        apart: Whether the transform gets its own sidecar, so that both can be killed.
     """
 
     def __init__(self, folder: Path, *, apart: bool = False) -> None:
@@ -88,12 +88,12 @@ class Site:
     async def pipeline(
         self, stages: tuple[str, str, str], delivery: str, **config: object
     ) -> AsyncIterator[str]:
-        """Have a pipeline, whose name is new, while the context lasts.
+        """Apply a pipeline under a new name, and delete it on exit.
 
         Args:
             stages: The source, the transform and the sink.
-            delivery: What the manifest promises.
-            config: Of the source and the transform.
+            delivery: The delivery guarantee.
+            config: The configuration of the source and the transform.
         """
         name = f"counting-{next(self._numbers)}"
         kinds = zip(("source", "transform", "sink"), stages, strict=True)
@@ -109,23 +109,23 @@ class Site:
         }
         answer = await self._admin.apply([Pipeline.of(document).canonical()])
         if not answer.applied:
-            raise RuntimeError(f"the pipeline was refused: {answer}")
+            raise RuntimeError(f"the pipeline was rejected: {answer}")
         try:
             yield name
         finally:
             await self._admin.delete("Pipeline", name)
 
     async def completed(self, name: str) -> None:
-        """Wait for the end of a pipeline."""
+        """Wait until a pipeline has completed."""
 
         deadline = time.monotonic() + TIMEOUT_S
         while (await self._admin.pipeline_status(name)).summary.phase != "Completed":
             if time.monotonic() > deadline:
-                raise TimeoutError(f"{name} has not come to its end in {TIMEOUT_S:g} s")
-            await asyncio.sleep(LOOK_S / 4)  # the time until it is seen counts
+                raise TimeoutError(f"{name} did not complete within {TIMEOUT_S:g} s")
+            await asyncio.sleep(LOOK_S / 4)  # The polling delay is part of the measured time.
 
     async def committed(self, name: str, records: int, timeout_s: float = TIMEOUT_S) -> None:
-        """Wait until so many records of a pipeline have ended."""
+        """Wait until the committed positions cover `records` records."""
         async with asyncio.timeout(timeout_s):
             while True:
                 positions = (await self._admin.pipeline_status(name)).positions
@@ -134,13 +134,13 @@ class Site:
                 await asyncio.sleep(LOOK_S)
 
     def conveyor(self, *words: str) -> list[str]:
-        """Return a command line that speaks to this site."""
+        """Return a `conveyor` command line for this cluster."""
         program = str(Path(sys.executable).with_name("conveyor"))
         return [program, "--endpoint", self.cluster.endpoints, *words]
 
     @contextlib.asynccontextmanager
     async def saving(self, name: str, every_s: int) -> AsyncIterator[LocalProcess]:
-        """Have `conveyor checkpoint trigger --every` run, from behind its first checkpoint on."""
+        """Run `conveyor checkpoint trigger --every`, and yield after its first checkpoint."""
         to = self.folder / "checkpoints"
         often = "--to", f"{to}/", "--every", f"{every_s}s", "--keep", "3"
         command = self.conveyor("checkpoint", "trigger", name, *often)
@@ -166,14 +166,14 @@ class Site:
         await self._until(lambda: self.rows(table) > before, f"rows in {table}")
 
     async def written_by(self, process: int, table: str) -> None:
-        """Wait until the latest row of a table is of what this process has counted."""
+        """Wait until the latest row of a table comes from the given process."""
         last = f"SELECT process FROM {table} ORDER BY rowid DESC LIMIT 1"
         await self._until(
             lambda: self.table.execute(last).fetchone() == (process,), f"rows of process {process}"
         )
 
     async def latencies(self, table: str, seconds: float) -> list[float]:
-        """Return for each row that comes how many seconds after its record it can be read."""
+        """Return, for each new row, the seconds from its source until it is readable."""
         last, found, until = self.rows(table), [], time.monotonic() + seconds
         while time.monotonic() < until:
             new = self.table.execute(
@@ -191,7 +191,7 @@ class Site:
         return int(count)
 
     def processor_seconds(self) -> float:
-        """Return what all processes have used."""
+        """Return the total CPU seconds of all processes."""
         return sum(processor_seconds(one.pid) for one in self.cluster.processes.values())
 
     async def _until(self, condition: Any, what: str) -> None:

@@ -1,4 +1,4 @@
-"""A file of lines whose words are as frequent as those of a language, the same each time."""
+"""Generate a reproducible text file whose word frequencies follow Zipf's law."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ LETTERS = "etaoinshrdlu"
 
 
 def write_text(path: Path, lines: int) -> None:
-    """Write so many lines; the second word is half as frequent as the first, and so on."""
+    """Write `lines` lines, in which the nth word has 1/n of the first word's frequency."""
     chosen = random.Random(1)
     words = ["".join(chosen.choices(LETTERS, k=chosen.randint(2, 9))) for _ in range(WORDS)]
     weights = list(accumulate(1 / number for number in range(1, WORDS + 1)))

@@ -43,7 +43,7 @@ class Counter(StatelessSinkPartition):
 
 
 class Sink(DynamicSink):
-    seen = [0]  # noqa: RUF012 - of the one worker
+    seen = [0]  # noqa: RUF012 - there is only one worker
 
     def build(self, step_id, worker_index, worker_count):
         return Counter(self.seen)

@@ -1,8 +1,8 @@
-"""Counts words with Bytewax, its recovery on: `python bytewax_words.py WAY FILE FOLDER`.
+"""Count words with Bytewax and recovery enabled: `python bytewax_words.py WAY FILE DIRECTORY`.
 
-WAY is `documented`, as its documentation counts words, or `batches`: each batch of lines is counted
-at once, and its sums are added to the state of each word. FOLDER gets the recovery store and the
-totals. Prints the seconds from the start of the dataflow until all totals are written.
+WAY is `documented`, the word count from its documentation, or `batches`, which counts a batch of
+lines at once and adds the sums to each word's state. The recovery store and the totals are written
+to DIRECTORY. Prints the seconds from the start of the dataflow until all totals are written.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from bytewax.recovery import RecoveryConfig, init_db_dir
 from bytewax.testing import run_main
 
 SNAPSHOTS = timedelta(seconds=10)
-"""Its default."""
+"""Bytewax's default."""
 BATCH = 10_000
-"""As many lines as a call of Conveyor has at most."""
+"""The maximum number of lines in a Conveyor call."""
 
 
 def counted(lines: list[str]) -> list[tuple[str, int]]:

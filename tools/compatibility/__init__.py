@@ -1,1 +1,1 @@
-"""Holds today's code to what releases have offered and stored; `tools/compat.py` is the command."""
+"""Compatibility checks against recorded releases. `tools/compat.py` is the command."""

@@ -1,8 +1,8 @@
-"""Compare the Python names that a release offered with today's packages.
+"""Compare a release's public Python API with the current packages.
 
-griffe finds what was removed, and parameters that moved, went, or became required. Two things that
-it does not look at are compared here: whether a function is still awaited, and whether a class
-still descends from the offered and built-in classes that it did, as `except` clauses expect.
+griffe finds removed names, and parameters that were moved, removed or made required. This module
+adds two checks: a function must not change between sync and async, and a class must keep its public
+and built-in base classes, which `except` clauses rely on.
 """
 
 from __future__ import annotations
@@ -18,18 +18,18 @@ from compatibility.offered import member
 from compatibility.stubs import stub
 
 REMEDIES = {
-    griffe.BreakageKind.PARAMETER_MOVED: "put new parameters behind the old ones, or after a *",
-    griffe.BreakageKind.PARAMETER_REMOVED: "accept it still, as another name of what replaced it",
-    griffe.BreakageKind.PARAMETER_CHANGED_KIND: "accept it in the old way, too",
-    griffe.BreakageKind.PARAMETER_CHANGED_DEFAULT: "give it the old default",
-    griffe.BreakageKind.PARAMETER_CHANGED_REQUIRED: "give it the old default",
+    griffe.BreakageKind.PARAMETER_MOVED: "add new parameters last, or make them keyword-only",
+    griffe.BreakageKind.PARAMETER_REMOVED: "keep accepting it as an alias of its replacement",
+    griffe.BreakageKind.PARAMETER_CHANGED_KIND: "keep accepting it in the old form",
+    griffe.BreakageKind.PARAMETER_CHANGED_DEFAULT: "restore the old default",
+    griffe.BreakageKind.PARAMETER_CHANGED_REQUIRED: "restore the old default",
     griffe.BreakageKind.PARAMETER_ADDED_REQUIRED: "give it a default",
-    griffe.BreakageKind.OBJECT_CHANGED_KIND: "let it be used as before",
+    griffe.BreakageKind.OBJECT_CHANGED_KIND: "keep the old usage working",
 }
 
 
 def changed(stubs: Path, packages: griffe.ModulesCollection) -> Iterator[Break]:
-    """Yield what the packages do not offer as the stubs of a release say."""
+    """Yield the breaking changes between a release's stubs and the current packages."""
     for file in sorted(stubs.glob("*.pyi")):
         old = griffe.visit(file.stem, file, file.read_text())
         module = member(packages, file.stem)
@@ -43,7 +43,7 @@ def changed(stubs: Path, packages: griffe.ModulesCollection) -> Iterator[Break]:
 
 
 def explained(breakage: griffe.Breakage, packages: griffe.ModulesCollection) -> Iterator[Break]:
-    """Say in words what griffe has found; `different` does it for base classes."""
+    """Convert a griffe breakage into a `Break`. `different` handles base classes."""
     kind, path = breakage.kind, breakage.obj.path
     parameter = breakage.old_value or breakage.new_value
     if kind is griffe.BreakageKind.OBJECT_REMOVED:
@@ -56,14 +56,14 @@ def explained(breakage: griffe.Breakage, packages: griffe.ModulesCollection) -> 
 
 
 def alias_for(gone: griffe.Object | griffe.Alias, packages: griffe.ModulesCollection) -> str:
-    """Return the line that brings a name back: an import, if it is defined elsewhere today."""
+    """Suggest how to restore a removed name: a re-export if it has moved, else an alias."""
     path, _, name = gone.path.rpartition(".")
     if gone.parent is not None and gone.parent.is_module:
         for module in modules(packages[path.partition(".")[0]]):
             found = module.members.get(name)
             if found is not None and not found.is_alias and not found.is_module:
                 return f"add to {path}: from {module.path} import {name} as {name}"
-    return f"add {name} to {path}, as another name of what replaced it"
+    return f"add {name} to {path} as an alias of its replacement"
 
 
 def modules(package: griffe.Object | griffe.Alias) -> Iterator[griffe.Object | griffe.Alias]:
@@ -75,15 +75,15 @@ def modules(package: griffe.Object | griffe.Alias) -> Iterator[griffe.Object | g
 
 
 def different(old: griffe.Object, new: griffe.Object) -> Iterator[Break]:
-    """Yield functions that are awaited in another way, and classes that lost an ancestor."""
+    """Yield functions that changed between sync and async, and classes that lost a base."""
     for name, before in old.members.items():
         now = new.members.get(name)
         if isinstance(before, griffe.Function) and isinstance(now, griffe.Function):
             if ("async" in before.labels) != ("async" in now.labels):
-                how = "was awaited" if "async" in before.labels else "was not awaited"
-                yield Break(before.path, how, "let it be called as before")
+                how = "is no longer async" if "async" in before.labels else "has become async"
+                yield Break(before.path, how, "keep the old calling convention")
         elif isinstance(before, griffe.Class) and isinstance(now, griffe.Class):
             lost = {*map(str, before.bases)} - {*map(str, now.bases)}
             for base in sorted(lost & {*old.members, *dir(builtins)}):
-                yield Break(f"{before.path}({base})", "does not descend from it", "add the base")
+                yield Break(f"{before.path}({base})", "is no longer a base class", "add the base")
             yield from different(before, now)

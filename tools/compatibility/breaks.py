@@ -1,8 +1,8 @@
-"""What no longer works as it did in a release, and the exceptions that were decided on.
+"""Breaking changes, and the accepted exceptions.
 
-`released/exceptions.toml` holds each exception with its reason: `[source]` has those of what is
-read from the code, `[running]` those of what processes answer. One that nothing needs is a
-mistake, too, so the file says how things are.
+`released/exceptions.toml` lists each exception with its reason. `[source]` covers what is read from
+the code, and `[running]` covers the output of running processes. An unused exception is an error,
+which keeps the file current.
 """
 
 from __future__ import annotations
@@ -15,10 +15,12 @@ from pathlib import Path
 
 @dataclass(frozen=True, slots=True, order=True)
 class Break:
-    """One thing that a release offered and today's code does not.
+    """A part of a release's public interface that no longer works.
 
-    `what` names it as the file of exceptions does; `how` says what happened to it, `remedy` what
-    would have it work again.
+    Attributes:
+        what: Its name, as used in the exceptions file.
+        how: How it changed.
+        remedy: How to make it work again.
     """
 
     what: str
@@ -30,7 +32,7 @@ class Break:
 
 
 def excepted(file: Path, table: str) -> dict[str, str]:
-    """Return the reason of each exception in one table of the file, by what is excepted.
+    """Return the exceptions in one table of the file, mapped to their reasons.
 
     Raises:
         ValueError: An exception has no reason.
@@ -43,10 +45,10 @@ def excepted(file: Path, table: str) -> dict[str, str]:
 
 
 def without_exceptions(breaks: Iterable[Break], reasons: dict[str, str]) -> list[Break]:
-    """Return the breaks that nobody has decided on, and the exceptions that nothing needs."""
+    """Return the breaks that have no exception, followed by the unused exceptions."""
     found = set(breaks)
     unused = reasons.keys() - {one.what for one in found}
     return sorted(one for one in found if one.what not in reasons) + [
-        Break(what, "is an exception that nothing needs", "remove it from released/exceptions.toml")
+        Break(what, "is an unused exception", "remove it from released/exceptions.toml")
         for what in sorted(unused)
     ]

@@ -1,7 +1,7 @@
-"""What command lines, settings and manifests take, asked of the packages that are installed here.
+"""List the flags, settings and manifest keys that the installed packages accept.
 
-Everything is a line of text, so that two releases are compared line by line:
-`conveyor apply --file`, `conveyor --output=json`, `router cluster.snapshot_interval`.
+Each item is a line of text, so two releases can be compared line by line: `conveyor apply --file`,
+`conveyor --output=json`, `router cluster.snapshot_interval`.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def programs(root: Path) -> dict[str, click.Command]:
 
 
 def flags(name: str, command: click.Command) -> Iterator[tuple[str, bool]]:
-    """Yield what a command and its subcommands take, and whether it has to be given."""
+    """Yield the parameters of a command and its subcommands, and whether each is required."""
     yield name, False
     arguments = [one for one in command.params if isinstance(one, click.Argument)]
     for number, argument in enumerate(arguments, 1):
@@ -60,7 +60,7 @@ def _word(choice: object) -> str:
 
 
 def keys(kind: str) -> Iterator[tuple[str, bool]]:
-    """Yield the keys of a kind, with the words that each may be, and whether it has to be given."""
+    """Yield a kind's keys and their enum values, and whether each is required."""
     schema = json_schema(kind)
     yield from _keys(schema, schema.get("$defs", {}), kind, ())
 
@@ -75,7 +75,7 @@ def _keys(
         yield from _keys(models[reference], models, path, (*above, reference))
     for words in (schema.get("enum", ()), [schema["const"]] if "const" in schema else ()):
         yield from ((f"{path}={word}", False) for word in words)
-    for inner in schema.get("anyOf", ()):  # what `oneOf` says is of keys that stand beside it
+    for inner in schema.get("anyOf", ()):  # `oneOf` only constrains sibling keys, so it is skipped.
         yield from _keys(inner, models, path, above)
     if isinstance(schema.get("items"), dict):
         yield from _keys(schema["items"], models, f"{path}[]", above)
@@ -93,6 +93,6 @@ def all_keys() -> Iterator[tuple[str, bool]]:
 
 
 def settings_variables() -> Iterator[str]:
-    """Yield the variables that routers and sidecars are set up by."""
+    """Yield the environment variables that configure routers and sidecars."""
     for model, name in ((RouterSettings, "conveyor-router"), (SidecarSettings, "conveyor-sidecar")):
         yield from (f"{name} {variable}" for variable in variables(model))

@@ -1,8 +1,8 @@
-"""Which Python names a checkout offers to users, by module.
+"""Determine the public Python names of a checkout, by module.
 
-Offered is what a README, a page or an example imports or names, with the rest of the `__all__` that
-it stands in, and the `__all__` of each package's root. The pages about the inside, and the
-changelogs, offer nothing.
+A name is public if it is in the `__all__` of a package's root, or if a README, a page or an example
+imports or mentions it. If such a name is in a module's `__all__`, that whole list is public. The
+internals pages and the changelogs do not make a name public.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ IN_PROSE = (
     "conveyor_sidecar.dead_letters.DeadLetter",
     "conveyor_sidecar.dead_letters.read_dead_letters",
 )
-"""What READMEs name without its module, or use as the result of what they import."""
+"""Names that READMEs mention without a module, or use only as return values."""
 
 CODE = re.compile(r"^```[ \t]*(?:py|python)\b[^\n]*\n(.*?)^```", re.MULTILINE | re.DOTALL)
 DOTTED = re.compile(r"(?<!-m )\bconveyor_\w+(?:\.\w+)+")
@@ -43,7 +43,7 @@ def load(root: Path) -> griffe.ModulesCollection:
 
 
 def offered(root: Path, packages: griffe.ModulesCollection) -> dict[str, list[str]]:
-    """Return the offered names of each module that offers some."""
+    """Return the public names of each module that has any."""
     found: dict[str, set[str]] = defaultdict(set)
     for package in packages.members:
         found[package].update(listed(packages[package]))
@@ -66,7 +66,7 @@ def offered(root: Path, packages: griffe.ModulesCollection) -> dict[str, list[st
 
 
 def member(packages: griffe.ModulesCollection, path: str) -> griffe.Object | griffe.Alias | None:
-    """Return what stands at a dotted path, or None."""
+    """Return the object at a dotted path, or None."""
     try:
         found: griffe.Object | griffe.Alias = packages[path]
     except KeyError:
@@ -117,7 +117,7 @@ def pages(root: Path) -> Iterable[Path]:
 
 
 def imported(code: str) -> Iterator[str]:
-    """Yield what code imports from Conveyor; a fragment that is no module imports nothing."""
+    """Yield the Conveyor names that code imports, or nothing if the code does not parse."""
     try:
         tree = ast.parse(code)
     except SyntaxError:

@@ -1,4 +1,4 @@
-"""What running processes answer: the command line's JSON, metrics, and the pages for operators."""
+"""Collect the output of running processes: CLI JSON, metrics and HTTP endpoints."""
 
 from __future__ import annotations
 
@@ -33,14 +33,14 @@ COMMANDS = (
 PAGES = ("/metrics", "/healthz", "/readyz")
 FAMILY = re.compile(r"^# TYPE (\S+) (?!histogram|summary)", re.MULTILINE)
 SELDOM = re.compile(r"conveyor_raft_.+_(count|sum|max)_total")
-"""Measured only where, and when, there was something to measure."""
+"""Metrics that appear only after their first observation."""
 
 
 Answered = dict[str, list[str]]
 
 
 async def answered(shop: Shop) -> Answered:
-    """Return the keys of what each command prints with `-o json`, the pages, and the metrics."""
+    """Return the keys of each command's JSON output, the HTTP endpoints and the metrics."""
     texts = await pages(shop)
     return {
         "outputs": await asyncio.to_thread(printed_keys, shop.cluster.endpoints),
@@ -50,28 +50,28 @@ async def answered(shop: Shop) -> Answered:
 
 
 def lost(old: Answered, new: Answered, counted: Iterable[str]) -> Iterator[Break]:
-    """Yield what a release answered and today's processes do not.
+    """Yield the outputs of a release that the current processes no longer produce.
 
     Args:
-        old: Of the release.
-        new: Of today.
-        counted: Names in the `statistics()` of a Raft node. Each is a metric as soon as there was
-            something to count.
+        old: The release's outputs.
+        new: The current outputs.
+        counted: The names in a Raft node's `statistics()`. Each becomes a metric once it has been
+            incremented.
     """
     for page in sorted({*old["pages"]} - {*new["pages"]}):
-        yield Break(page, "is no page of a process any more", "answer it as before")
+        yield Break(page, "is no longer served", "keep serving it")
     later = {f"conveyor_raft_{name}_total" for name in counted}
     for name in sorted({*old["metrics"]} - {*new["metrics"]} - later):
         if not SELDOM.fullmatch(name):
-            yield Break(name, "is no metric any more", "export it beside the one that replaced it")
+            yield Break(name, "is no longer exported", "export it alongside its replacement")
     told = {key.rpartition(".")[0] for key in new["outputs"]}
     for key in sorted({*old["outputs"]} - {*new["outputs"]}):
-        if key.rpartition(".")[0] in told:  # else the whole mapping was empty this time
-            yield Break(key, "is not in the JSON any more", "keep it beside the new key")
+        if key.rpartition(".")[0] in told:  # Otherwise the whole mapping was empty in this run.
+            yield Break(key, "is no longer in the JSON output", "keep it alongside the new key")
 
 
 def printed_keys(endpoints: str) -> list[str]:
-    """Return the keys of what the commands print."""
+    """Return the keys in the commands' JSON output."""
     keys: set[str] = set()
     for command in COMMANDS:
         keys.update(f"conveyor {command}: .{key}" for key in _keys(printed(command, endpoints)))
@@ -79,10 +79,10 @@ def printed_keys(endpoints: str) -> list[str]:
 
 
 def printed(command: str, endpoints: str) -> Any:
-    """Run a command in a thread without an event loop; return the JSON that it printed.
+    """Run a command and return its parsed JSON output. Call it outside an event loop.
 
     Raises:
-        RuntimeError: It printed none.
+        RuntimeError: The command printed nothing.
     """
     words = [*command.split(), "--endpoint", endpoints, "--output", "json"]
     result = CliRunner().invoke(cli, words)
@@ -102,7 +102,7 @@ def _keys(value: Any) -> Iterator[str]:
 
 
 async def pages(shop: Shop) -> dict[str, str]:
-    """Return the text of each page by its address; empty if there is none."""
+    """Return the body of each HTTP endpoint by URL, or an empty string on an HTTP error."""
     addresses = [f"{process}{page}" for process in shop.pages for page in PAGES]
     texts = await asyncio.gather(*(asyncio.to_thread(_page, address) for address in addresses))
     return dict(zip(addresses, texts, strict=True))

@@ -1,6 +1,6 @@
-"""Compare the protocols with those of a release, by `buf breaking`.
+"""Compare the protocols with those of a release, using `buf breaking`.
 
-Its rules (`breaking` in `buf.yaml`) hold what generated code of any language relies on.
+The rules under `breaking` in `buf.yaml` protect generated code in any language.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from compatibility.breaks import Break
 
 
 def changed(image: Path, root: Path) -> Iterator[Break]:
-    """Yield what a checkout's protocols have no more, or have otherwise.
+    """Yield the breaking changes in a checkout's protocols.
 
     Args:
-        image: The protocols of the release, as `keep` wrote them.
+        image: The release's protocols, as written by `keep`.
         root: The checkout.
 
     Raises:

@@ -1,12 +1,12 @@
-"""What is kept of a release, in `released/NAME`, and the comparison of a checkout with all of them.
+"""Record a release in `released/NAME`, and compare a checkout with all recorded releases.
 
-| | |
-|---|---|
-| `api/MODULE.pyi` | the Python names that a module offered |
-| `surface.json` | flags, variables, keys, exit codes, events and metrics, from the source |
-| `running.json` | metrics and the keys of the command line's JSON, from running processes |
-| `protocols.binpb` | the protocols, as buf reads them |
-| `stored/` | what its processes had stored, and what must be seen of it |
+A recording contains:
+
+- `api/MODULE.pyi`: the module's public Python names.
+- `surface.json`: flags, variables, keys, exit codes, events and metrics, read from the source.
+- `running.json`: metrics and the keys of the CLI's JSON output, read from running processes.
+- `protocols.binpb`: the protocols as a buf image.
+- `stored/`: the data that its processes stored, and the values expected from reading it.
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ APPLICATION = Path(__file__).with_name("application")
 
 
 def releases() -> list[Path]:
-    """Return the folders of all releases."""
+    """Return the directories of all recorded releases."""
     return sorted(path.parent for path in RELEASED.glob("*/surface.json"))
 
 
 def breaks(root: Path) -> Iterator[Break]:
-    """Yield what a checkout, whose packages are installed here, does not offer as a release did."""
+    """Yield a checkout's breaking changes. Its packages must be installed."""
     packages = offered.load(root)
     today = surface.surface(root)
     for release in releases():
@@ -48,13 +48,13 @@ def breaks(root: Path) -> Iterator[Break]:
 
 
 def record(root: Path, release: Path) -> None:
-    """Keep what a checkout offers, and what its processes store when they do some work.
+    """Record a checkout's public interfaces, and the data stored by a sample run.
 
     Raises:
-        FileExistsError: The release is there already.
+        FileExistsError: The release is already recorded.
     """
     if release.exists():
-        raise FileExistsError(f"{release} is there already")
+        raise FileExistsError(f"{release} already exists")
     with tempfile.TemporaryDirectory() as directory:
         whole = Path(directory, "release")
         _record(root, whole)
@@ -83,7 +83,7 @@ def _record_with_harness(kept: Path) -> None:
 
 
 async def _run(kept: Path) -> dict[str, list[str]]:
-    """Run the application once; keep what is stored, and return what the processes answered."""
+    """Run the application once, save its stored data, and return the processes' outputs."""
     with tempfile.TemporaryDirectory() as directory:
         async with running.shop(Path(directory), APPLICATION / "shop.py", copied=False) as shop:
             await shop.apply(APPLICATION / "shop.yaml")

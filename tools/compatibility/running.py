@@ -1,7 +1,7 @@
-"""A small cluster that does real work: three routers, a sidecar, and the application `shop.py`.
+"""A small working cluster: three routers, a sidecar and the application `shop.py`.
 
-A release is recorded by running it, and later releases run it again on what was stored then. Only
-what every release offers is used here, so that any of them can be run.
+Recording a release runs this cluster, and later releases run it again on the recorded data. It uses
+only APIs that every release has, so it works with any of them.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from conveyor_grpc.wire.admin_pb2 import ApplyResponse
 
 PIPELINE = "shop"
 ORDERS = 1000
-"""What the application reads before it waits for more."""
+"""The number of orders that the application reads before it goes idle."""
 ROUTERS = ("router-1", "router-2", "router-3")
 DIRECTORIES = (*ROUTERS, "sidecar")
 
@@ -32,7 +32,7 @@ class Shop:
         self.cluster = cluster
         self.admin = admin
         self.pages = pages
-        """Where each process but the application has its pages for operators."""
+        """The base URL of the HTTP endpoints of each router and of the sidecar."""
 
     def open(self) -> None:
         """Start the application and its sidecar."""
@@ -40,7 +40,7 @@ class Shop:
 
     @property
     def application(self) -> LocalProcess:
-        """The service; it prints how many orders it has written, a line for each batch."""
+        """The service process. It prints the number of orders in each batch that it writes."""
         return self.cluster.processes["application"]
 
     async def apply(self, manifest: Path) -> ApplyResponse:
@@ -56,7 +56,7 @@ class Shop:
         return await self.admin.apply([document.canonical() for document in documents])
 
     async def until_read(self, orders: int) -> None:
-        """Wait until the source's position is behind so many orders."""
+        """Wait until the source's committed position covers `orders` orders."""
 
         async def read() -> bool:
             with contextlib.suppress(ControlError):
@@ -64,10 +64,10 @@ class Shop:
                 return [one.ordinal for one in found.positions] == [orders]
             return False
 
-        await self.until(read, f"{orders} orders to be done")
+        await self.until(read, f"{orders} orders to be acknowledged")
 
     async def until(self, condition: Callable[[], Awaitable[bool]], what: str) -> None:
-        """Wait for something; a process that ends meanwhile is an error."""
+        """Wait for a condition, and fail if a process exits in the meantime."""
         await wait_until(
             condition,
             what,
@@ -82,12 +82,12 @@ def _was_started(process: LocalProcess) -> bool:
 
 @contextlib.asynccontextmanager
 async def shop(directory: Path, application: Path, *, copied: bool) -> AsyncIterator[Shop]:
-    """Run routers in a directory, on free ports, and what is opened, until the end of the context.
+    """Run the routers on free ports, and stop all started processes on exit.
 
     Args:
-        directory: Has a folder for each process, or gets them.
-        application: `shop.py`.
-        copied: The folders are copies of what routers have stored elsewhere.
+        directory: Holds one data directory per process. Missing ones are created.
+        application: The path of `shop.py`.
+        copied: Whether the routers' data directories were copied from another location.
     """
     *pages, service, data_plane = free_ports(len(DIRECTORIES) + 2)
     accept = {"CONVEYOR_CLUSTER__ACCEPT_COPIED_DATA": "true"} if copied else {}
@@ -100,7 +100,7 @@ async def shop(directory: Path, application: Path, *, copied: bool) -> AsyncIter
         cluster.add("application", [sys.executable, str(application)], {"PORT": str(service)})
         sidecar = cluster.add_sidecar("sidecar", data_plane, [service])
         environment = {**sidecar.environment, "METRICS_PORT": str(pages[-1])}
-        del environment["SIDECAR_ID"]  # it has one in its folder
+        del environment["SIDECAR_ID"]  # The sidecar reads its ID from its data directory.
         sidecar.environment = environment
         async with LeaderChannel(cluster.router_addresses) as channel:
             addresses = [f"http://127.0.0.1:{page}" for page in pages]

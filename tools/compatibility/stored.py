@@ -1,7 +1,7 @@
-"""What a release stores, and what a later one must still show of it.
+"""Record a release's stored data and the values that later releases must read from it.
 
-A set has the folders of three routers and a sidecar, a backup of the cluster, the application that
-filled them, and `facts.json`.
+A recording has the data directories of three routers and a sidecar, a cluster backup, the
+application that produced the data, and `facts.json`.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ BACKUP = "cluster.backup"
 FACTS = "facts.json"
 LETTERS = Path("sidecar", "dead-letters", f"default~{PIPELINE}")
 OF_PROCESSES = ("LOCK", "lock", "*.tmp", "spill", "RESERVE")
-"""What a process needs only while it lives."""
+"""Files that a process needs only while it runs."""
 
 Facts = dict[str, Any]
 
 
 def told(positions: Iterable[Any]) -> list[Facts]:
-    """Return positions, as a router keeps them or tells them, in the form of `facts.json`."""
+    """Convert stored or reported positions to the format of `facts.json`."""
     return [
         {
             "stage": one.stage,
@@ -44,7 +44,7 @@ def told(positions: Iterable[Any]) -> list[Facts]:
 
 
 async def facts(shop: Shop) -> Facts:
-    """Return what the running cluster shows of what it has stored."""
+    """Return the stored values as the running cluster reports them."""
     status = await shop.admin.cluster_status()
     pipeline = await shop.admin.pipeline_status(PIPELINE)
     return {
@@ -57,10 +57,10 @@ async def facts(shop: Shop) -> Facts:
 
 
 def letters(directory: Path) -> list[Facts]:
-    """Return the dead letters in the sidecar's folder.
+    """Return the dead letters in the sidecar's data directory.
 
     Raises:
-        ValueError: One of them is damaged.
+        ValueError: A dead letter is corrupt.
     """
     found = list(read_dead_letters(directory / LETTERS))
     damaged = [one for one in found if not isinstance(one, DeadLetter)]
@@ -79,13 +79,13 @@ def letters(directory: Path) -> list[Facts]:
 
 
 def copied(stored: Path, directory: Path) -> None:
-    """Copy the folders of a set, which stays as it is, into a directory."""
+    """Copy a recording's data directories into `directory`."""
     for name in DIRECTORIES:
         shutil.copytree(stored / name, directory / name, copy_function=shutil.copyfile)
 
 
 async def keep(shop: Shop, stored: Path) -> None:
-    """Take a backup and the facts, end all processes, and keep what they leave behind."""
+    """Save the facts and a backup, stop all processes, and copy their data directories."""
     (stored / FACTS).write_text(json.dumps(await facts(shop), indent=2) + "\n")
     router = shop.cluster.processes["router-1"].command
     address = next(word for word in router if word.startswith("--raft-addr=")).partition("=")[2]
@@ -97,10 +97,10 @@ async def keep(shop: Shop, stored: Path) -> None:
 
 
 def run_raft(*words: str) -> str:
-    """Run the command `conveyor-raft`; return what it printed.
+    """Run the `conveyor-raft` command and return its output.
 
     Raises:
-        RuntimeError: It failed.
+        RuntimeError: The command failed.
     """
     result = CliRunner().invoke(conveyor_raft, words)
     if result.exit_code:

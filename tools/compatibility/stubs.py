@@ -1,7 +1,7 @@
-"""Write what a module offers as a stub: names, parameters and base classes, without any types.
+"""Write a module's public API as an untyped stub: names, parameters and base classes.
 
-Inherited members stand in each class, and defaults as values, so a stub says everything by itself,
-and those of two releases can be compared wherever the code stands in them.
+Each class includes its inherited members, and defaults are resolved to values. A stub is therefore
+self-contained, and two releases can be compared even if code has moved between them.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ PROTOCOLS = frozenset(
         *("await", "aiter", "anext", "aenter", "aexit"),
     )
 )
-"""Special methods that users' programs rely on by the way they use an object."""
+"""Special methods that are part of a class's public API."""
 MARKS = {
     griffe.ParameterKind.var_positional: "*",
     griffe.ParameterKind.var_keyword: "**",
@@ -35,9 +35,10 @@ def stub(module: griffe.Object | griffe.Alias, names: Iterable[str]) -> str:
 
 
 def named(module: griffe.Object | griffe.Alias, name: str) -> griffe.Object | griffe.Alias | None:
-    """Return what a module has under a name, or None.
+    """Return the module's member called `name`, or None.
 
-    A function may have the name of the module that it is from: `conveyor_sdk.sink` is the function.
+    If a function has the same name as its submodule, as `conveyor_sdk.sink` does, return the
+    function.
     """
     found: griffe.Object | griffe.Alias | None = module.all_members.get(name)
     if found is not None and found.is_module:
@@ -46,9 +47,9 @@ def named(module: griffe.Object | griffe.Alias, name: str) -> griffe.Object | gr
 
 
 def written(name: str, one: griffe.Object | griffe.Alias) -> Iterator[str]:
-    """Yield the lines of one object under the name that it has here."""
+    """Yield the stub lines of one object under the given name."""
     target = one.final_target if isinstance(one, griffe.Alias) else one
-    if isinstance(target, griffe.Attribute):  # `Old = New` is another name of New
+    if isinstance(target, griffe.Attribute):  # `Old = New` is an alias of `New`.
         target = meant(target.value) or target
     if isinstance(target, griffe.Class):
         bases = ", ".join(ancestors(target))
@@ -68,7 +69,7 @@ def written(name: str, one: griffe.Object | griffe.Alias) -> Iterator[str]:
 
 
 def constructor(one: griffe.Class) -> Iterator[str]:
-    """Yield the constructor that pydantic or a named tuple makes of a class's fields."""
+    """Yield the constructor that pydantic or `NamedTuple` generates from a class's fields."""
     bases = ancestors(one)
     if "BaseModel" not in bases and "NamedTuple" not in bases:
         return
@@ -86,7 +87,7 @@ def constructor(one: griffe.Class) -> Iterator[str]:
 
 
 def field_default(given: str | griffe.Expr | None) -> str | griffe.Expr | None:
-    """Return the default of a field, which may stand within `Field(...)`; None: there is none."""
+    """Return a field's default, unwrapping `Field(...)`, or None if it has no default."""
     if not isinstance(given, griffe.ExprCall) or str(given.function) != "Field":
         return given
     for argument in given.arguments:
@@ -96,7 +97,7 @@ def field_default(given: str | griffe.Expr | None) -> str | griffe.Expr | None:
 
 
 def ancestors(one: griffe.Class) -> list[str]:
-    """Return the names of all classes that a class descends from, wherever they are defined."""
+    """Return the names of all direct and indirect base classes."""
     found: dict[str, None] = {}
     for ancestor in [one, *one.mro()]:
         for base in ancestor.bases:
@@ -106,7 +107,7 @@ def ancestors(one: griffe.Class) -> list[str]:
 
 
 def parameters(one: griffe.Function) -> Iterator[str]:
-    """Yield the parameters as one writes them."""
+    """Yield the parameters in source form."""
     named_only = False
     for index, parameter in enumerate(one.parameters):
         kind = parameter.kind
@@ -121,7 +122,7 @@ def parameters(one: griffe.Function) -> Iterator[str]:
 
 
 def value(default: str | griffe.Expr | None) -> str:
-    """Return the text of a default; a constant's name says less than what it stands for."""
+    """Return a default as source text, with named constants replaced by their values."""
     constant = meant(default)
     if isinstance(constant, griffe.Attribute) and str(constant.value) not in ("None", "auto()"):
         return value(constant.value)
@@ -129,7 +130,7 @@ def value(default: str | griffe.Expr | None) -> str:
 
 
 def meant(expression: str | griffe.Expr | None) -> griffe.Object | None:
-    """Return what a name stands for, alone or behind dots; None if it is not in Conveyor."""
+    """Resolve a plain or dotted name, or return None if Conveyor does not define it."""
     if not isinstance(expression, griffe.ExprName | griffe.ExprAttribute):
         return None
     first = expression.first if isinstance(expression, griffe.ExprAttribute) else expression

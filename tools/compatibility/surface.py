@@ -1,6 +1,6 @@
-"""Everything that a release offers beside Python names and protocols, as lists of lines.
+"""A release's public interface other than Python names and protocols, as lists of lines.
 
-A line that is gone is a break. So is one that has to be given (`needs`) where it had not to be.
+Removing a line is a breaking change. So is making an optional flag or key required (`needs`).
 """
 
 from __future__ import annotations
@@ -15,19 +15,19 @@ from compatibility.texts import Package
 Surface = dict[str, list[str]]
 
 REMEDIES = {
-    "flags": "declare it as another spelling of the option that replaced it",
-    "variables": "read it, too, where the one that replaced it is not set",
-    "keys": "accept it as another name of the key that replaced it",
-    "exit codes": "end with the old code",
-    "events": "give the event its old code and name back",
-    "metrics": "export it beside the one that replaced it",
-    "statistics": "count under the old name",
+    "flags": "declare it as an alias of the option that replaced it",
+    "variables": "read it as a fallback when its replacement is not set",
+    "keys": "accept it as an alias of the key that replaced it",
+    "exit codes": "exit with the old code",
+    "events": "restore the event's code and name",
+    "metrics": "export it alongside its replacement",
+    "statistics": "keep counting under the old name",
     "needs": "give it a default",
 }
 
 
 def surface(root: Path) -> Surface:
-    """Return the lists of a checkout whose packages are installed here."""
+    """Return the interface lists of a checkout. Its packages must be installed."""
     packages = [Package(source) for source in sorted(root.glob("packages/*/src/conveyor_*"))]
     programs = commands.programs(root).items()
     flags = [flag for name, command in programs for flag in commands.flags(name, command)]
@@ -70,12 +70,12 @@ def harness_flags(root: Path) -> Iterator[str]:
 
 
 def lost(old: Surface, new: Surface) -> Iterator[Break]:
-    """Yield what the new lists lack, and what they ask for that could be left out."""
+    """Yield the items that were removed, and those that have become required."""
     for what, lines in new.items():
         if what == "needs":
             could_be_left_out = {*old["flags"], *old["keys"]} - {*old["needs"]}
             for line in sorted(could_be_left_out & {*lines}):
-                yield Break(line, "has to be given", REMEDIES[what])
+                yield Break(line, "has become required", REMEDIES[what])
         else:
             for line in sorted({*old.get(what, ())} - {*lines}):
                 yield Break(line, f"is gone from the {what}", REMEDIES[what])

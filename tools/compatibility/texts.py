@@ -1,6 +1,6 @@
-"""What programs and alarms match, read from the source: exit codes, events, variables, metrics.
+"""Read exit codes, events, variables and metrics from the source.
 
-Nothing is imported, so any checkout can be read.
+Scripts and alerts match these names. Nothing is imported, so any checkout can be read.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ CONSTANT = re.compile(r'^(\w+) = "(\w+)"$', re.MULTILINE)
 OF_INTEREST = re.compile(
     r'environ\b|counters\[|add_argument|exit_code =|EXIT_|\bExitCode\b|"E\d{4}"|"raft\.'
 )
-"""What a module has if it says anything of all this."""
+"""Matches the modules that are worth parsing."""
 OF_OTHERS = ("OTEL_", "GRPC_VERBOSITY", "GRPC_ENABLE_FORK_SUPPORT")
 
 
@@ -39,7 +39,7 @@ class Package:
         self._constants = dict(found for text in texts.values() for found in CONSTANT.findall(text))
 
     def exit_codes(self) -> Iterator[str]:
-        """Yield the exit codes, by the names that the code has for them."""
+        """Yield the exit codes with their names in the source."""
         nodes = [node for _, node in self._nodes]
         for node in [*nodes, *self._foreign(nodes, "ExitCode")]:
             if not isinstance(node, ast.Module | ast.ClassDef):
@@ -81,7 +81,7 @@ class Package:
                 yield from (name for key in node.keys if METRIC.fullmatch(name := _text(key)))
 
     def statistics(self) -> Iterator[str]:
-        """Yield the names of what is counted."""
+        """Yield the names of the counters."""
         for _, node in self._nodes:
             match node:
                 case ast.Subscript(value=owner, slice=ast.Constant(value=str(name))) if _name(

@@ -1,4 +1,4 @@
-"""ARCHITECTURE.md leads to files that exist, and shows every folder of the two processes."""
+"""The paths in ARCHITECTURE.md exist, and it lists every router and sidecar directory."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ PLACES = [ROOT, SIDECAR, *ROOT.glob("packages/*/src")]
 
 
 def test_every_path_leads_somewhere() -> None:
-    """From the root, from the sources of the packages, or from the sidecar's."""
+    """Paths are relative to the root, to a package's `src`, or to the sidecar's package."""
     paths = set(re.findall(r"`([a-z_][\w/-]*(?:/|\.py))`", PAGE)) - {"core/", "model/"}
     assert [path for path in sorted(paths) if not any((at / path).exists() for at in PLACES)] == []
     assert len(paths) > 30
@@ -22,7 +22,6 @@ def test_every_path_leads_somewhere() -> None:
 
 @pytest.mark.parametrize("process", ["conveyor_router", "conveyor_sidecar"])
 def test_every_folder_of_a_process_is_shown(process: str) -> None:
-    """At its place in the tree."""
     (package,) = ROOT.glob(f"packages/*/src/{process}")
     tree = PAGE.partition(f"```\n{process}/\n")[2].partition("```")[0]
     shown, above = set(), ""

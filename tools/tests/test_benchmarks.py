@@ -1,4 +1,4 @@
-"""Benchmarks are run as the pages say."""
+"""The benchmark commands in the documentation are valid."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SHOWN = sorted(
 
 
 def started(monkeypatch: pytest.MonkeyPatch, words: str) -> list[list[str]]:
-    """Return what would run, without the place for its rows."""
+    """Return the commands that would run, without their output file arguments."""
     commands: list[list[str]] = []
 
     def note(command: list[str], check: bool) -> subprocess.CompletedProcess[bytes]:
@@ -46,7 +46,7 @@ def test_every_command_that_is_shown_runs_something(
 
 
 def test_what_follows_the_name_of_one_benchmark_is_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its parts, its options, and the question what there are."""
+    """Arguments after a single benchmark's name, including `--help`, are passed to it."""
     assert started(monkeypatch, "routers sidecars --size 1000") == [
         ["routers", "sidecars", "--size", "1000"]
     ]
@@ -57,7 +57,7 @@ def test_what_follows_the_name_of_one_benchmark_is_for_it(monkeypatch: pytest.Mo
 def test_a_name_that_nothing_has_is_refused(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Also where options are said for several benchmarks."""
+    """An unknown benchmark is rejected, as are options given for several benchmarks."""
     for words, said in (("rafts", "no benchmark rafts"), ("raft routers --runs 3", "name the one")):
         with pytest.raises(SystemExit):
             started(monkeypatch, words)

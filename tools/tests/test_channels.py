@@ -1,4 +1,4 @@
-"""One file makes every gRPC channel and server, though two packages that stand alone need it."""
+"""All gRPC channels and servers come from one module, copied into two standalone packages."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ COPIES = [
 
 
 def test_both_packages_have_the_same_file() -> None:
-    """Change one file, then copy it over the other."""
+    """If this fails, copy the changed file over the other."""
     one, other = (path.read_text() for path in COPIES)
     assert one == other
 
 
 @pytest.mark.parametrize("made", [r"secure_channel\(", r"grpc\.aio\.server\("])
 def test_nobody_makes_one_by_hand(made: str) -> None:
-    """Such a channel would ask a proxy, and such a server take its time over each call."""
+    """A channel created elsewhere would use HTTP proxies, and a server would be slower per call."""
     sources = [path for path in PACKAGES.glob("*/src/**/*.py") if "_pb2" not in path.name]
     makers = [path for path in sources if re.search(made, path.read_text())]
     assert sorted(makers) == COPIES

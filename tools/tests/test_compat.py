@@ -1,4 +1,4 @@
-"""The comparison with releases finds what it is for, on packages and lists made up here."""
+"""The compatibility check detects breaking changes in small sample packages."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def checkout(root: Path, files: dict[str, str]) -> Path:
 
 
 def found(tmp_path: Path, *changes: tuple[str, str]) -> list[Break]:
-    """What breaks when texts in `orders.py` are replaced."""
+    """Return the breaks caused by replacing text in `orders.py`."""
     old = offered.load(checkout(tmp_path / "old", BEFORE))
     (tmp_path / "api").mkdir()
     names = offered.offered(tmp_path / "old", old)
@@ -92,7 +92,7 @@ def test_a_name_that_moved_says_which_import_brings_it_back(tmp_path: Path) -> N
 
 
 def test_pages_and_examples_offer_what_they_import_and_name(tmp_path: Path) -> None:
-    """Whole modules, too; what only changelogs and pages about the inside name is not offered."""
+    """Naming a module makes its API public, unless only a changelog names it."""
     root = checkout(tmp_path, {**BEFORE, "inner.py": "        def turn(): ...\n"})
     (root / "README.md").write_text("```python\nfrom conveyor_shop.orders import buy\n```\n")
     assert offered.offered(root, offered.load(root))["conveyor_shop.orders"] == ["buy"]
@@ -140,7 +140,7 @@ def test_a_flag_that_is_gone_or_has_to_be_given_is_a_break() -> None:
     }
     assert [(one.what, one.how) for one in surface.lost(old, new)] == [
         ("buy --fast", "is gone from the flags"),
-        ("buy --to", "has to be given"),
+        ("buy --to", "has become required"),
     ]
 
 

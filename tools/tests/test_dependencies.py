@@ -1,4 +1,4 @@
-"""Declared dependencies follow the same graph as the imports do (ARCHITECTURE.md)."""
+"""Declared dependencies match the imports and the layers in ARCHITECTURE.md."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 
-# Who may import whom, directly: every lower layer of ARCHITECTURE.md.
+# A package may import only packages in earlier layers.
 LAYERS = [
     {"conveyor-raft", "conveyor-sdk"},
     {"conveyor-registry", "conveyor-control"},
@@ -55,7 +55,7 @@ def test_every_package_has_a_layer() -> None:
 
 @pytest.mark.parametrize("package", PACKAGES)
 def test_only_extras_bring_pyarrow(package: str) -> None:
-    """It is larger than all else together, and only scans need it."""
+    """pyarrow is larger than all other dependencies together, and only scans need it."""
     project = tomllib.loads((ROOT / "packages" / package / "pyproject.toml").read_text())["project"]
     assert not [text for text in project["dependencies"] if "pyarrow" in text or "[scan" in text]
 
@@ -68,5 +68,4 @@ def test_dependencies_point_downwards(package: str) -> None:
 
 @pytest.mark.parametrize("package", PACKAGES)
 def test_what_is_imported_is_declared_and_what_is_declared_is_imported(package: str) -> None:
-    """The metadata that pip reads says exactly what the sources import."""
     assert declared(package) == imported(package)

@@ -1,4 +1,4 @@
-"""What `deploy/` has from the models and from the list of metrics is up to date."""
+"""The files in `deploy/` that are generated from models and metrics are current."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 def test_generated_files_are_those_of_today() -> None:
-    """`python tools/deployment.py` writes them."""
+    """If this fails, run `python tools/deployment.py`."""
     command = [sys.executable, str(ROOT / "tools" / "deployment.py"), "--check"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr

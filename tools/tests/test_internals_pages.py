@@ -1,6 +1,6 @@
-"""The pages in `docs/internals` lead where they say, and name what there is.
+"""The links and test names in `docs/internals` are valid.
 
-Their tables of planted bugs are held to the patches: one that is added has to be hunted first.
+The tables of mutants must match the patches, so a new mutant has to be run before it is added.
 """
 
 from __future__ import annotations
@@ -24,20 +24,19 @@ HUNTED = (conveyor_raft, conveyor_sidecar, conveyor_sdk)
 
 
 def places(page: Path) -> dict[str, str]:
-    """Return where the names in brackets lead."""
+    """Return the targets of a page's reference-style links."""
     return dict(re.findall(r"^\[([^\]]+)\]: (\S+)$", page.read_text(), re.MULTILINE))
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 def test_every_link_leads_somewhere(page: Path) -> None:
-    """Modules, scripts and tests; what has moved moves here, too."""
     links = {*re.findall(r"\]\(([^)#]+)\)", page.read_text()), *places(page).values()}
     assert [link for link in sorted(links) if not (page.parent / link).exists()] == []
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 def test_every_test_that_is_named_exists(page: Path) -> None:
-    """In the file that the link leads to."""
+    """A test named in a link exists in the linked file."""
     for name, place in places(page).items():
         if name.startswith("`test_"):
             assert f"def {name.strip('`')}(" in (page.parent / place).read_text()
@@ -45,7 +44,7 @@ def test_every_test_that_is_named_exists(page: Path) -> None:
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 def test_every_test_that_is_named_with_its_path_exists(page: Path) -> None:
-    """As `path/to/test_file.py::test_name`, from the root of the repository."""
+    """Each `path/to/test_file.py::test_name` resolves from the repository root."""
     for place, name in re.findall(
         r"`((?:packages|integration-tests)/[^`]+)::(\w+)`", page.read_text()
     ):
@@ -60,14 +59,12 @@ def test_every_name_in_brackets_has_a_place(page: Path) -> None:
 
 
 def test_every_security_scenario_has_a_test() -> None:
-    """By its number."""
     text = (ROOT / "docs/internals/security-scenarios.md").read_text()
     numbers = re.findall(r"^\| S(\d+) \|.*::test_", text, re.MULTILINE)
     assert set(map(int, numbers)) == set(range(1, 26))
 
 
 def test_every_case_of_the_crash_matrix_that_is_named_exists() -> None:
-    """By the name that replays it."""
     text = (ROOT / "docs/internals/data-plane.md").read_text()
     named = re.findall(r"\w+-(?:before|after)-[\w-]+", text)
     assert set(named) <= {case.name for case in CASES}
@@ -76,7 +73,7 @@ def test_every_case_of_the_crash_matrix_that_is_named_exists() -> None:
 
 @pytest.mark.parametrize("package", HUNTED, ids=lambda package: package.__name__)
 def test_every_planted_bug_is_in_the_table_and_found(package: ModuleType) -> None:
-    """With the seeds or the test that it took."""
+    """Each mutant is listed with the seed count or the test that detected it."""
     heading = f"\n## Faults planted in {package.__name__.replace('_', '-')}\n"
     page = (ROOT / "docs/internals/evidence.md").read_text()
     table = page.partition(heading)[2].partition("\n## ")[0]

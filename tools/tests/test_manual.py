@@ -1,4 +1,4 @@
-"""The manual says what the models do: its tables are made from them, and its examples are read."""
+"""The manual's examples work, its links resolve, and its generated pages are current."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ STAGE = {"apiVersion": "conveyor/v1", "kind": "Pipeline", "metadata": {"name": "
 
 
 def examples() -> dict[str, str]:
-    """Every manifest, and every part of one, that a page or an example shows."""
+    """Return every manifest and manifest fragment in the pages and examples."""
     found = {
         str(path.relative_to(ROOT)): path.read_text() for path in ROOT.glob("examples/*/*.yaml")
     }
@@ -40,7 +40,7 @@ def examples() -> dict[str, str]:
 
 
 def completed(text: str) -> str:
-    """A whole manifest: a part gets the stages around it."""
+    """Return a complete manifest, adding the stages that a fragment lacks."""
     if "apiVersion:" in text:
         return text
     part: dict[str, Any] = yaml.safe_load(text)
@@ -58,7 +58,7 @@ def completed(text: str) -> str:
 
 @pytest.mark.parametrize("name", examples())
 def test_every_example_is_a_manifest(name: str, tmp_path: Path) -> None:
-    """To `conveyor apply`, without a warning, and to the schema."""
+    """Each example passes the JSON Schema and loads without warnings."""
     file = tmp_path / "manifest.yaml"
     file.write_text(completed(examples()[name]))
     assert load_manifests([file]).warnings == ()
@@ -68,7 +68,7 @@ def test_every_example_is_a_manifest(name: str, tmp_path: Path) -> None:
 
 
 def test_the_manual_shows_examples_of_all_kinds() -> None:
-    """So that the test above has something to read."""
+    """The manifest guide has an example of each main feature."""
     shown = "".join(text for name, text in examples().items() if "manifests.md" in name)
     for word in (
         "lookup:",
@@ -84,7 +84,7 @@ def test_the_manual_shows_examples_of_all_kinds() -> None:
 
 
 def test_a_service_reads_its_config_as_shown() -> None:
-    """The transform of the manual, with the texts beside it."""
+    """The manual's transform works with the `config` shown next to it."""
     part = MANIFESTS.read_text().partition("## Configuration")[2]
     names: dict[str, Any] = {}
     exec(re.findall(r"```python\n(.*?)```", part, re.DOTALL)[0], names)
@@ -99,14 +99,14 @@ def test_a_service_reads_its_config_as_shown() -> None:
 
 
 def test_the_reference_pages_match_the_code() -> None:
-    """`python tools/manual.py` writes them."""
+    """If this fails, run `python tools/manual.py`."""
     command = [sys.executable, str(ROOT / "tools" / "manual.py"), "--check"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
 
 
 def test_every_key_is_in_an_example() -> None:
-    """Of the page or of those that it leads to; except one that is accepted and has no effect."""
+    """Every manifest key has an example, except `linger`, which has no effect."""
     shown = "".join(examples().values())
     guides = MANIFESTS.read_text() + (ROOT / "docs" / "exactly-once.md").read_text()
     inline = "".join(re.findall(r"`[^`\n]+`", guides))
@@ -117,7 +117,7 @@ def test_every_key_is_in_an_example() -> None:
 
 @pytest.mark.parametrize("package", ["conveyor-sdk", "conveyor-sidecar"])
 def test_the_services_of_a_readme_do_what_they_say(package: str) -> None:
-    """All samples of the page, one after the other, without a server."""
+    """The README's samples run in order, without a server."""
     page = (ROOT / "packages" / package / "README.md").read_text()
     names: dict[str, Any] = {"source": source}
     for sample in re.findall(r"```python\n(.*?)```", page, re.DOTALL):
@@ -128,7 +128,7 @@ def test_the_services_of_a_readme_do_what_they_say(package: str) -> None:
 
 
 def test_a_sink_closes_hours_by_the_watermark() -> None:
-    """The sample about event time, with an application around it."""
+    """The sink in the event-time guide runs in a pipeline."""
     page = (ROOT / "docs" / "event-time.md").read_text()
     (sample,) = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
     added: list[Any] = []
@@ -139,7 +139,7 @@ def test_a_sink_closes_hours_by_the_watermark() -> None:
 
 
 def anchors(page: Path) -> set[str]:
-    """The anchors of a page's headings, as GitHub makes them."""
+    """Return the anchors that GitHub generates for a page's headings."""
     prose = re.sub(r"^```.*?^```$", "", page.read_text(), flags=re.DOTALL | re.MULTILINE)
     headings = re.findall(r"^#+ (.+)$", prose, re.MULTILINE)
     return {re.sub(r"[^\w -]", "", one.lower()).replace(" ", "-") for one in headings}
@@ -147,7 +147,6 @@ def anchors(page: Path) -> set[str]:
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_every_link_leads_to_a_page_and_its_heading(page: Path) -> None:
-    """Within the repository."""
     lost = []
     for place, heading in re.findall(r"\]\((?!https?:)([^)#\s]*)#?([^)\s]*)\)", page.read_text()):
         target = page.parent / place if place else page
@@ -157,7 +156,6 @@ def test_every_link_leads_to_a_page_and_its_heading(page: Path) -> None:
 
 
 def test_the_index_lists_every_page() -> None:
-    """With a sentence on each."""
     docs = ROOT / "docs"
     index = (docs / "README.md").read_text()
     pages = {str(page.relative_to(docs)) for page in docs.glob("**/*.md")} - {"README.md"}
@@ -165,7 +163,7 @@ def test_the_index_lists_every_page() -> None:
 
 
 def test_the_sample_of_the_readme_sells_what_has_a_price() -> None:
-    """Its services, without a cluster."""
+    """The README's services run without a cluster."""
     sample = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)[0]
     names: dict[str, Any] = {}
     exec(sample.removesuffix("run()\n"), names)
@@ -175,7 +173,7 @@ def test_the_sample_of_the_readme_sells_what_has_a_price() -> None:
 
 
 def test_alarms_are_about_metrics_that_exist() -> None:
-    """Other tests hold the tables below them to what processes serve."""
+    """The alert rules use only metrics that the reference lists."""
     page = (ROOT / "docs" / "monitoring.md").read_text()
     reference = (ROOT / "docs" / "reference" / "metrics.md").read_text()
     (rules,) = (yaml.safe_load(text) for text in re.findall(r"```yaml\n(.*?)```", page, re.DOTALL))

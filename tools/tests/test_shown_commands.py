@@ -1,6 +1,6 @@
-"""Every call of our commands in the manual and the READMEs has words and options that exist.
+"""Every Conveyor command in the manual and READMEs uses existing subcommands and options.
 
-Most of them are run by other tests; this one is for those that are only shown.
+Other tests run most of these commands. This one also covers those that are never run.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ CALL = re.compile(r"(?:^|[\s;(])(conveyor(?:-\w+)? [^|&#;>)]+)")
 
 
 def calls(page: Path) -> Iterator[list[str]]:
-    """Yield the words of each call, in blocks of code and between backticks."""
+    """Yield the arguments of each command in code blocks and code spans."""
     text = page.read_text().replace("\\\n", " ")
     blocks = re.findall(r"^```(\w*).*?\n(.*?)^```$", text, re.DOTALL | re.MULTILINE)
     prose = re.sub(r"^```.*?^```$", "", text, flags=re.DOTALL | re.MULTILINE)
@@ -51,7 +51,7 @@ def calls(page: Path) -> Iterator[list[str]]:
 
 
 def unknown(program: str, words: list[str]) -> list[str]:
-    """Return what no command or option of the program is."""
+    """Return the subcommands and options that the program does not have."""
     command, known = PROGRAMS[program], {"--help", "--version"}
     while True:
         known |= {option for one in command.params for option in one.opts}
@@ -68,7 +68,6 @@ def unknown(program: str, words: list[str]) -> list[str]:
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_what_is_shown_exists(page: Path) -> None:
-    """Commands, their parts, and their options."""
     mistakes = [
         (call, wrong)
         for call in calls(page)

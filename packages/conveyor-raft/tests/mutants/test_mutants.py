@@ -100,7 +100,7 @@ def test_the_command_counts_who_lives(monkeypatch, capsys):
     assert "| harmless | **ALIVE** | not in 1 |" in printed
     assert "| untested | **ALIVE** | not in these tests |" in printed
     assert "| rotten | **NOT PLANTED** |" in printed
-    assert "0 of 3 planted bugs found" in printed
+    assert "0 of 3 mutants found" in printed
 
 
 @pytest.mark.slow
@@ -144,7 +144,7 @@ class TestTable:
         file = tmp_path / "table.md"
         assert main(["--markdown", str(file), "--jobs", "1"]) == 1
         text = file.read_text()
-        assert text.index("### Planted bugs") < text.index("### Elections")
+        assert text.index("### Mutants") < text.index("### Elections")
         assert "| harmless | **ALIVE** | not in 2000 | 0 |" in text
         assert "| wrong | 54 seeds | election safety: nodes 3 / 4 lead | 0 |" in text
         assert "| tested | a test | test_ballot.py::test_one | 0 |" in text
@@ -167,7 +167,7 @@ class TestTable:
         """And says so."""
         with pytest.raises(SystemExit):
             main(["--resume"])
-        assert "--resume needs the file of --markdown" in capsys.readouterr().err
+        assert "--resume requires --markdown" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
