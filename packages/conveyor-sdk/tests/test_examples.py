@@ -34,7 +34,7 @@ AIRPORTS = ["faa,name,lat", 'EWR,"Newark, Liberty",1', "IAH,Houston,2", "LGA,La 
 
 
 def example(folder, name):
-    """Import a module of an example, which is no package."""
+    """Import a module of an example, which is not a package."""
     path = EXAMPLES / folder / f"{name}.py"
     if not path.exists():
         pytest.skip(f"the examples are not beside this package: {path}")
@@ -47,7 +47,7 @@ def example(folder, name):
 
 @pytest.fixture
 def archive(tmp_path):
-    """A small archive of the same build as the real one."""
+    """A small archive with the same structure as the real one."""
     zipped = io.BytesIO()
     with zipfile.ZipFile(zipped, "w") as file:
         file.writestr("flights.csv", "\n".join([COLUMNS, *FLIGHTS]) + "\n")
@@ -109,7 +109,7 @@ def test_flights_reach_the_table_with_names(config):
 
 
 def test_flights_resume_at_any_row(config, monkeypatch):
-    """A month is read from the row that is asked for, with the same offsets as before."""
+    """Resuming a month at any row yields the remaining rows."""
     source = flights_services()[0]
     monkeypatch.setenv("FLIGHTS_MONTHS", "1")
     whole = run_pipeline(source, config=config)
@@ -121,7 +121,7 @@ def test_flights_resume_at_any_row(config, monkeypatch):
 
 
 def test_the_warehouse_writes_all_of_a_batch_or_nothing(config):
-    """A flight that does not fit leaves no trace of its batch; the other one is written later."""
+    """An invalid flight rolls back its batch, and the valid flight is written later."""
     warehouse = flights_services()[3]
     good = dict.fromkeys(example("flights", "warehouse").COLUMNS, 1)
     run = run_pipeline(source_of([good, {"flight": 1}]), warehouse, config=config, attempts=2)
@@ -133,7 +133,7 @@ def test_the_warehouse_writes_all_of_a_batch_or_nothing(config):
 
 
 def test_an_archive_of_something_else_is_refused(tmp_path):
-    """The error names what was looked for."""
+    """The error names the file that the archive lacks."""
     dataset = example("flights", "dataset")
     path = tmp_path / "other.tar.gz"
     with tarfile.open(path, "w:gz"):

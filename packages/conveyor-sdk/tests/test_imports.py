@@ -14,7 +14,7 @@ def test_no_modules_import_each_other() -> None:
     imports = {name: graph.find_modules_directly_imported_by(name) for name in graph.modules}
     # The graph lacks the compiled modules, so importing them looks like importing their package.
     imports["conveyor_sdk.carrier.native"].discard("conveyor_sdk.carrier")
-    TopologicalSorter(imports).prepare()  # Raises CycleError, which lists the modules.
+    TopologicalSorter(imports).prepare()  # The CycleError lists the modules.
 
 
 @pytest.mark.slow

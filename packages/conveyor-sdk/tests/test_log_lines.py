@@ -14,12 +14,12 @@ LINE = "x" * 999
 
 @pytest.fixture
 def pipe():
-    """Return both ends; they stay open, for the queue's thread may still write."""
+    """Return both ends and leave them open, because the queue's thread may still write."""
     return os.pipe()
 
 
 def read_until(reader, words):
-    """Read until these words have come; return the lines."""
+    """Read until `words` appears, and return the lines."""
     text = b""
     while words not in text:
         text += os.read(reader, 65536)
@@ -27,7 +27,6 @@ def read_until(reader, words):
 
 
 def test_a_reader_gets_every_line_in_order(pipe):
-    """And `flush` says when."""
     reader, writer = pipe
     queue = LineQueue(writer)
     for number in range(50):
@@ -38,7 +37,7 @@ def test_a_reader_gets_every_line_in_order(pipe):
 
 
 def test_a_reader_that_hangs_costs_lines_and_no_time(pipe):
-    """When it reads again, one line stands where the others are missing."""
+    """A stuck reader causes dropped lines, and one notice later reports their number."""
     reader, writer = pipe
     queue = LineQueue(writer, bytes_max=200_000)
     for _ in range(2_000):
@@ -54,7 +53,7 @@ def test_a_reader_that_hangs_costs_lines_and_no_time(pipe):
 
 
 def test_a_reader_that_is_gone_is_no_trouble(pipe):
-    """Each line is tried, and counted."""
+    """Lines written to a closed pipe are counted as dropped."""
     reader, writer = pipe
     os.close(reader)
     queue = LineQueue(writer)
@@ -65,7 +64,7 @@ def test_a_reader_that_is_gone_is_no_trouble(pipe):
 
 
 def test_a_descriptor_that_does_not_block_loses_nothing(pipe):
-    """Who shares standard error can make it so."""
+    """No line is lost if another user of standard error makes it non-blocking."""
     reader, writer = pipe
     os.set_blocking(writer, False)
     queue = LineQueue(writer)
@@ -94,7 +93,7 @@ CONFIGURED_BY_NOBODY = [("logging", "run()"), ("asyncio, logging", "asyncio.run(
 def test_a_service_whose_log_nobody_reads_serves_and_ends(
     imports, last, free_port, program, connected
 ):
-    """Half a megabyte of log for each call, into a pipe that takes 64 KB."""
+    """A service that logs 500 KB per call into an unread 64 KB pipe serves and exits."""
     from conveyor_sdk.wire import record_pb2, sink_pb2, sink_pb2_grpc
 
     port = free_port()
@@ -109,7 +108,7 @@ def test_a_service_whose_log_nobody_reads_serves_and_ends(
 
 @pytest.mark.processes
 def test_a_forked_child_says_its_last_words(program):
-    """It has no thread that writes, and ends without cleaning up; who is first is left open."""
+    """A forked child's log line is written without the writer thread or exit handlers."""
     text = """
     import logging, os
     from conveyor_sdk.log_lines import standard_error_handler
@@ -128,7 +127,7 @@ def test_a_forked_child_says_its_last_words(program):
 
 @pytest.mark.processes
 def test_a_program_that_fails_says_what_it_logged_and_then_why(program):
-    """The reason stands on a line of its own, and last."""
+    """The fatal error is printed on its own line, after all queued log lines."""
     text = """
     import logging
     from conveyor_sdk import log_lines, run

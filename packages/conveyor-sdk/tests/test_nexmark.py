@@ -1,4 +1,4 @@
-"""The Nexmark queries of the examples find what plain Python finds in the list of all events."""
+"""The Nexmark example queries match a plain Python computation over all events."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ REMEMBER = (
 
 @pytest.fixture
 def nexmark(tmp_path, monkeypatch):
-    """Its modules, with an empty state."""
+    """Import the example's modules with empty state."""
     if not EXAMPLE.exists():
         pytest.skip(f"the examples are not beside this package: {EXAMPLE}")
     monkeypatch.setenv("NEXMARK_STATE", str(tmp_path / "state.sqlite"))
@@ -40,7 +40,7 @@ def nexmark(tmp_path, monkeypatch):
     ["word_count", "local_items", "average_price", "hot_items", "highest_bid", "new_sellers"],
 )
 def test_a_state_has_each_event_once(nexmark, query, duplicate):
-    """The last windows close at the end."""
+    """Stateful queries count each event once and close their last windows at the end."""
     events, queries, verify = nexmark
     run = run_pipeline(
         events.nexmark,
@@ -55,7 +55,7 @@ def test_a_state_has_each_event_once(nexmark, query, duplicate):
 
 @pytest.mark.parametrize("query", ["pass_through", "currency_conversion", "selection"])
 def test_queries_without_a_state(nexmark, query):
-    """Nothing is to come."""
+    """Stateless queries produce the expected results."""
     events, queries, verify = nexmark
     run = run_pipeline(events.nexmark, getattr(queries, query))
     assert run.written
@@ -63,7 +63,7 @@ def test_queries_without_a_state(nexmark, query):
 
 
 def test_an_offset_always_has_the_same_event(nexmark):
-    """Wherever reading begins; and some come earlier than what they refer to."""
+    """Events are the same wherever reading starts, and some arrive out of order."""
     events, queries, _ = nexmark
     whole = run_pipeline(events.nexmark, queries.pass_through)
     (partition,) = whole.positions

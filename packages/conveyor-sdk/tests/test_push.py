@@ -27,7 +27,7 @@ async def test_push_gives_up_with_the_reason() -> None:
 
 @pytest.mark.asyncio
 async def test_what_can_never_be_pushed_is_refused_at_once() -> None:
-    """Too large, no payload, a name that is none, a client that is not open."""
+    """An invalid name, a closed client, and oversized or unencodable values fail at once."""
     with pytest.raises(SdkError, match="not a valid source name"):
         PushClient("Orders")
     client = PushClient("orders", sidecar=NOBODY)
@@ -53,7 +53,7 @@ async def test_an_exception_ends_the_block_for_everybody() -> None:
 
 
 def test_the_sidecar_is_beside_unless_the_environment_says_otherwise() -> None:
-    """The specification's default port, the sidecar's own variable, or the whole address."""
+    """The address is SIDECAR_ENDPOINT, or else loopback with GRPC_PORT or the default port."""
     assert sidecar_address({}) == "127.0.0.1:9091"
     assert sidecar_address({"GRPC_PORT": "7"}) == "127.0.0.1:7"
     assert sidecar_address({"GRPC_PORT": "tcp://10.0.0.1:1"}) == sidecar_address({})
@@ -61,7 +61,7 @@ def test_the_sidecar_is_beside_unless_the_environment_says_otherwise() -> None:
 
 
 def test_a_function_that_cannot_be_a_push_source_is_refused() -> None:
-    """It gets `ctx`, and runs as long as the process."""
+    """A push source must be an async function that takes `ctx`."""
     with pytest.raises(DefinitionError, match=r"@source.push orders .*async def name\(ctx\)"):
 
         @source.push
@@ -70,7 +70,7 @@ def test_a_function_that_cannot_be_a_push_source_is_refused() -> None:
 
 @pytest.mark.asyncio
 async def test_a_push_source_that_fails_begins_again(monkeypatch, caplog) -> None:
-    """Its exception is in the log; the process goes on."""
+    """A push source that raises is logged and restarted."""
     monkeypatch.setattr("conveyor_sdk.handlers.push_source.RESTART_MIN_S", 0.01)
     again = asyncio.Event()
     begun = 0
@@ -89,7 +89,7 @@ async def test_a_push_source_that_fails_begins_again(monkeypatch, caplog) -> Non
 
 
 class _SlowPipeline(ingress_pb2_grpc.IngressServicer):
-    """Takes a while for each record, one after the other, and answers for whole batches."""
+    """A fake sidecar that writes records slowly and acknowledges whole batches."""
 
     def __init__(self, seconds: float) -> None:
         self.written: list[int] = []
@@ -110,7 +110,7 @@ class _SlowPipeline(ingress_pb2_grpc.IngressServicer):
 
 @pytest.mark.asyncio
 async def test_what_a_slow_pipeline_does_not_take_in_time_was_never_sent() -> None:
-    """An application that pushes it again has it written once."""
+    """A record reported as unsent was not written, so pushing it again is safe."""
     pipeline = _SlowPipeline(0.02)
     server = grpc.aio.server()
     ingress_pb2_grpc.add_IngressServicer_to_server(pipeline, server)
@@ -134,12 +134,12 @@ async def test_what_a_slow_pipeline_does_not_take_in_time_was_never_sent() -> No
 
 
 class _Sidecar(ingress_pb2_grpc.IngressServicer):
-    """Ends its first stream without an answer; on the next one it answers before it is asked."""
+    """A fake sidecar that drops its first stream and acknowledges early on the next."""
 
     def __init__(self) -> None:
         self.streams = 0
         self.received: list[tuple[int, int]] = []
-        """Of each record its stream and its value."""
+        """The stream number and the value of each record."""
 
     async def Push(
         self, requests: AsyncIterator[ingress_pb2.PushRequest], context: grpc.aio.ServicerContext
@@ -158,7 +158,7 @@ class _Sidecar(ingress_pb2_grpc.IngressServicer):
 
 @pytest.mark.asyncio
 async def test_what_ends_before_it_is_repeated_is_not_repeated() -> None:
-    """The sidecar had it, and says so as soon as the client is back; the others go on."""
+    """A record that is acknowledged right after a reconnect is not sent again."""
     server, sidecar = grpc.aio.server(), _Sidecar()
     ingress_pb2_grpc.add_IngressServicer_to_server(sidecar, server)
     port = server.add_insecure_port("127.0.0.1:0")

@@ -6,7 +6,7 @@ from conveyor_sdk.wire.ingress_pb2 import PushResponse
 
 
 def test_the_response_of_an_older_sidecar_means_unknown() -> None:
-    """It acknowledges dead letters and written records alike."""
+    """An older sidecar acknowledges dead letters and written records alike."""
     assert outcomes_of(PushResponse(sequence=1), 2) == [PushOutcome.UNKNOWN] * 2
 
 

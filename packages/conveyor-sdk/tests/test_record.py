@@ -17,7 +17,7 @@ from conveyor_sdk.wire import lookup_pb2
 
 
 def test_text_is_a_key() -> None:
-    """As its UTF-8 bytes, so that it is equal to the same key given as bytes."""
+    """A string key is stored as its UTF-8 bytes."""
     record = Record(1, key="Zürich")
     assert record.key == "Zürich".encode()
     assert record == Record(1, key="Zürich".encode())
@@ -26,14 +26,14 @@ def test_text_is_a_key() -> None:
 
 
 def test_none_is_nothing() -> None:
-    """A row without a country has no key."""
+    """None for any metadata field is the same as omitting it."""
     empty = Record(1, key=None, type=None, headers=None, event_time=None, route=None)
     assert empty == Record(1)
     assert to_wire(empty) == to_wire(1)
 
 
 def test_records_can_be_copied() -> None:
-    """A frozen record goes through a queue between processes, too."""
+    """A frozen record can be pickled and copied, as queues between processes require."""
     record = Record([1], "k", "t", {"h": "v"}, datetime(2024, 5, 1, tzinfo=UTC), "errors")
     assert pickle.loads(pickle.dumps(record)) == copy.deepcopy(record) == record
     assert record.to("others") == Record([1], b"k", "t", {"h": "v"}, record.event_time, "others")
@@ -65,14 +65,14 @@ REFUSED = [
 def test_what_cannot_be_sent_is_refused_where_it_is_given(
     metadata: dict[str, Any], reason: str
 ) -> None:
-    """With its name and the remedy."""
+    """Invalid metadata raises an error that names the field and the expected type."""
     with pytest.raises(CodecError, match=f"^{reason}"):
         Record(1, **metadata)
 
 
 @pytest.mark.parametrize(("metadata", "reason"), REFUSED[:-1])
 def test_in_a_source_it_is_a_dead_letter(metadata: dict[str, Any], reason: str) -> None:
-    """An exception would end the generator before the record, at each attempt."""
+    """In a source, invalid metadata is dead-lettered, since raising would recur forever."""
 
     @source(name="rows", bounded=True)
     async def rows(resume):  # type: ignore[no-untyped-def]
@@ -87,7 +87,7 @@ def test_in_a_source_it_is_a_dead_letter(metadata: dict[str, Any], reason: str) 
 
 
 def test_in_a_transform_it_ends_its_record_at_once() -> None:
-    """No later attempt gives another key."""
+    """In a transform, invalid metadata is dead-lettered without a retry."""
 
     @transform(name="keyed")
     def keyed(value: int) -> Record[int]:
@@ -102,7 +102,7 @@ def test_in_a_transform_it_ends_its_record_at_once() -> None:
 
 @pytest.mark.asyncio
 async def test_what_a_lookup_knows_is_text() -> None:
-    """Dates stand in headers without the quotes of JSON; what is no text fails its key alone."""
+    """Lookup values become strings, and invalid Unicode fails only its own key."""
 
     @lookup
     def users(key: str) -> dict[str, object]:

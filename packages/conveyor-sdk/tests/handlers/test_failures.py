@@ -61,19 +61,19 @@ async def find(service: CalledService, *keys: bytes) -> lookup_pb2.LookupRespons
 
 
 def failed(answer: Answer) -> list[tuple[int, int, str]]:
-    """Return the failures of an answer."""
+    """Return the failures of a response."""
     return [(failure.index, failure.kind, failure.reason) for failure in answer.failures]
 
 
 class MuteError(Exception):
-    """Its text cannot be had."""
+    """An exception whose `__str__` raises."""
 
     def __str__(self) -> str:
         raise KeyError("text")
 
 
 class NoPrice(Reject):
-    """Its author has forgotten the constructor of the class above."""
+    """A Reject subclass that does not call the base constructor."""
 
     def __init__(self, article: str) -> None:
         self.article = article
@@ -81,7 +81,7 @@ class NoPrice(Reject):
 
 @dataclass
 class Price:
-    """It checks its fields."""
+    """A dataclass that validates its fields."""
 
     cents: int
 
@@ -92,7 +92,7 @@ class Price:
 
 
 async def lose_connection() -> None:
-    """Do what client libraries do to those who wait when their connection breaks."""
+    """Await a cancelled future, as happens when a client library loses its connection."""
     waiting = asyncio.get_running_loop().create_future()
     waiting.cancel()
     await waiting
@@ -142,7 +142,7 @@ PLAIN = [
 async def test_whatever_a_handler_raises_fails_its_record_alone(
     error: BaseException, kind: int, reason: str
 ) -> None:
-    """The others are answered; what is unexpected has its stack trace."""
+    """The other records succeed, and an unexpected exception carries its stack trace."""
 
     def handle(value: int) -> int:
         if value == 2:
@@ -213,7 +213,7 @@ async def test_a_handler_that_others_cancel_has_failed(
 
 @pytest.mark.asyncio
 async def test_a_call_that_is_given_up_ends() -> None:
-    """Cancelling the call itself is no failure of a record: nobody waits for the answer."""
+    """Cancelling a call cancels its handler and starts no further record."""
     entered = asyncio.Event()
     ended = []
 
@@ -236,7 +236,7 @@ async def test_a_call_that_is_given_up_ends() -> None:
 
 @pytest.mark.asyncio
 async def test_a_task_group_that_failed_does_not_hide_what_comes_after() -> None:
-    """Python 3.11 leaves the task counted as cancelled when a task of its group fails."""
+    """Later failures are reported although Python 3.11 leaves the task marked cancelled."""
 
     @transform
     async def grouped(value: int) -> int:
@@ -265,7 +265,7 @@ async def test_a_task_group_that_failed_does_not_hide_what_comes_after() -> None
 
 @pytest.mark.asyncio
 async def test_partial_in_a_group_names_its_records() -> None:
-    """A batch that was written by a `TaskGroup` is as partial as any other."""
+    """A Partial inside an exception group fails only the records that it names."""
 
     @sink
     def stored(values: list[int]) -> None:
@@ -279,7 +279,7 @@ async def test_partial_in_a_group_names_its_records() -> None:
 async def test_what_fails_a_batch_says_that_the_cause_is_unknown(
     error: Exception, shared: bool
 ) -> None:
-    """Unless the handler has decided about all of them; one record alone is the cause itself."""
+    """A failure is shared only if an unexpected exception fails several records."""
 
     @sink
     def stored(values: list[int]) -> None:
@@ -294,14 +294,14 @@ async def test_what_fails_a_batch_says_that_the_cause_is_unknown(
 def test_a_partial_without_places_and_exceptions_is_refused_where_it_is_made(
     failures: dict[int, Exception],
 ) -> None:
-    """The message shows what to give."""
+    """An invalid Partial raises a TypeError that shows the correct form."""
     with pytest.raises(TypeError, match=r"as in Partial\(\{2: Reject"):
         Partial(failures)
 
 
 @pytest.mark.asyncio
 async def test_a_dataclass_that_refuses_its_fields_fails_its_record() -> None:
-    """What its constructor raises is the answer for this record and no other."""
+    """An exception in a dataclass constructor fails only the record being decoded."""
 
     @sink
     def stored(value: Price) -> None:
@@ -315,7 +315,7 @@ async def test_a_dataclass_that_refuses_its_fields_fails_its_record() -> None:
 
 
 def test_a_wish_for_a_pause_is_bounded_by_what_a_sidecar_grants() -> None:
-    """An hour; a longer one would not fit into the message."""
+    """The requested retry delay is capped at one hour, so that it fits in the message."""
     assert failure(0, Retry(after=1e300), 0).retry_after.seconds == 3600
 
 
@@ -323,7 +323,7 @@ def test_a_wish_for_a_pause_is_bounded_by_what_a_sidecar_grants() -> None:
 async def test_a_push_source_that_loses_its_connection_is_run_again(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """And one that fails while it is stopped is not."""
+    """A push source restarts after a failure, unless it fails while stopping."""
     monkeypatch.setattr("conveyor_sdk.handlers.push_source.RESTART_MIN_S", 0.01)
     begun = []
 
@@ -352,7 +352,7 @@ async def test_a_push_source_that_loses_its_connection_is_run_again(
 async def test_a_client_whose_sidecar_cannot_be_named_tries_again(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """The function that says where it is may fail; `push` tells what it raised."""
+    """If the function that returns the sidecar's address raises, `push` reports the error."""
     caplog.set_level(logging.WARNING)
     async with PushClient(
         "orders", sidecar=raising(OSError("no such pod")), patience=0.3

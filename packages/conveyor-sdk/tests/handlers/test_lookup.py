@@ -30,7 +30,7 @@ def test_many_keys_are_answered_by_a_mapping_or_in_order(listed: bool) -> None:
 
 
 def test_bytes_stay_bytes_and_a_key_that_is_no_text_is_named() -> None:
-    """The hint decides, as for the payloads of other services."""
+    """The type hint determines how a key is decoded, as it does for payloads."""
 
     @lookup
     async def raw(key: bytes) -> dict[str, str]:
@@ -46,9 +46,7 @@ def test_bytes_stay_bytes_and_a_key_that_is_no_text_is_named() -> None:
 
 
 def test_what_is_raised_is_said_of_the_keys_that_it_concerns() -> None:
-    """An exception fails its own key, or every key of a batch, as does a result of the wrong
-    length.
-    """
+    """An exception fails its own key, and a batch result of the wrong length fails all."""
 
     @lookup
     def one(key: str) -> dict[str, str]:
@@ -72,7 +70,7 @@ def test_what_is_raised_is_said_of_the_keys_that_it_concerns() -> None:
 
 
 def test_a_function_that_cannot_be_a_lookup_is_refused() -> None:
-    """At the decorator, with what it gets."""
+    """The decorator rejects a function with two parameters, and a generator."""
     with pytest.raises(DefinitionError, match="must take one key or a list of keys"):
 
         @lookup

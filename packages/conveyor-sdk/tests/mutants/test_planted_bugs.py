@@ -13,7 +13,7 @@ BUGS = read_bugs(package=Path(conveyor_sdk.__file__).parent)
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
 def test_every_patch_matches_exactly_once(bug: PlantedBug) -> None:
-    """In the package as it is, and the tests that are to find it are there."""
+    """Each patch applies to the current source, and the tests that it names exist."""
     assert bug.new in patch(bug)
     for place in bug.tests:
         path, _, name = place.partition("::")
@@ -22,6 +22,6 @@ def test_every_patch_matches_exactly_once(bug: PlantedBug) -> None:
 
 @pytest.mark.slow
 def test_the_simulator_finds_a_planted_bug() -> None:
-    """`nox -s mutants -- sdk` hunts all of them."""
+    """The simulator detects one mutant; `nox -s mutants -- sdk` runs all of them."""
     (bug,) = select(BUGS, ["outputs are not kept"])
     assert hunt(bug, seeds=10, tests=TESTS) is not None

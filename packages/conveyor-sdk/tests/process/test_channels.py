@@ -38,7 +38,7 @@ async def answers(channel: grpc.aio.Channel) -> bool:
 
 
 class NameServer(asyncio.DatagramProtocol):
-    """Answers every question for an IPv4 address with `address`, and knows no others."""
+    """A DNS server that responds to every IPv4 query with `address`."""
 
     def __init__(self, address: str) -> None:
         self.address = address
@@ -56,7 +56,7 @@ class NameServer(asyncio.DatagramProtocol):
 
 
 async def test_a_proxy_for_the_web_is_not_asked(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody answers at this one; a channel that asked it would never connect."""
+    """A channel ignores proxy variables, which here point to a closed port."""
     for name in ("grpc_proxy", "http_proxy", "https_proxy"):
         monkeypatch.setenv(name, "http://127.0.0.1:1")
     for name in ("no_proxy", "no_grpc_proxy"):
@@ -66,7 +66,7 @@ async def test_a_proxy_for_the_web_is_not_asked(monkeypatch: pytest.MonkeyPatch)
 
 
 async def test_who_comes_back_under_another_address_is_found_at_once() -> None:
-    """As a pod does; gRPC by itself would go on for half a minute with the former address."""
+    """A channel follows a DNS change without gRPC's default delay of 30 seconds."""
     loop = asyncio.get_running_loop()
     transport, names = await loop.create_datagram_endpoint(
         lambda: NameServer("127.0.0.1"), local_addr=("127.0.0.1", 0)
@@ -84,7 +84,7 @@ async def test_who_comes_back_under_another_address_is_found_at_once() -> None:
 
 
 async def test_a_long_reason_arrives() -> None:
-    """It travels as metadata, of which gRPC takes little: the caller would hear of that instead."""
+    """A long error message arrives although it exceeds gRPC's default metadata limit."""
     reason = "причина " * 5_000
 
     async def fail(request: bytes, context: grpc.aio.ServicerContext) -> None:

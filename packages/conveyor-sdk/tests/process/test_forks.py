@@ -87,7 +87,7 @@ def forking(program):
 
 @pytest.mark.parametrize("how", ["forked", "bare", "run_command"])
 def test_a_signal_for_a_child_is_not_one_for_the_service(how, free_port, forking, connected):
-    """Handlers end their children with SIGTERM, call after call; the service goes on serving."""
+    """The service keeps serving when handlers send SIGTERM to their children."""
     port = free_port()
     with forking(how, port) as process, connected(port) as channel:
         for value in range(12):
@@ -101,7 +101,7 @@ def test_a_signal_for_a_child_is_not_one_for_the_service(how, free_port, forking
 
 
 def test_a_pool_in_a_loop_that_serves_beside_other_things(free_port, program, connected):
-    """A `Server` in a program with signal handlers of its own: these are not the children's."""
+    """Forked children do not trigger the signal handlers of a program that embeds `Server`."""
     text = """
     import asyncio, multiprocessing, os, signal
     from conveyor_sdk import Server, sink
@@ -131,7 +131,7 @@ def test_a_pool_in_a_loop_that_serves_beside_other_things(free_port, program, co
 
 @pytest.mark.parametrize("how", ["spawned", "served"])
 def test_pools_that_start_anew_work_in_handlers(how, tmp_path, free_port, connected):
-    """`spawn` and `forkserver` need a program that can be imported."""
+    """`spawn` and `forkserver` pools work if the program is an importable file."""
     port = free_port()
     path = tmp_path / "program.py"
     path.write_text(f"HOW = {how!r}\n{textwrap.dedent(FORKING)}")
@@ -150,7 +150,7 @@ def test_pools_that_start_anew_work_in_handlers(how, tmp_path, free_port, connec
 
 
 def test_a_worker_that_outlives_its_service_keeps_nothing_of_it(free_port, forking, connected):
-    """Callers of a killed service hear of its end at once, and the next one has its port."""
+    """A surviving worker keeps neither the connections nor the port of a killed service."""
     port = free_port()
     with forking("beside", port) as process, connected(port) as channel:
         assert not write(channel, 1).result().failures
@@ -173,7 +173,7 @@ def test_a_worker_that_outlives_its_service_keeps_nothing_of_it(free_port, forki
 
 
 def test_ctrl_c_leaves_a_service_the_workers_that_it_needs(free_port, program, connected):
-    """The terminal sends SIGINT to all of a process group; the call in flight is answered."""
+    """The call in flight completes when SIGINT reaches the whole process group."""
     port = free_port()
     text = f"import os\nos.setpgrp()\nHOW = 'held'\n{textwrap.dedent(FORKING)}"
     with program(text, PORT=port) as process, connected(port) as channel:
@@ -187,7 +187,7 @@ def test_ctrl_c_leaves_a_service_the_workers_that_it_needs(free_port, program, c
 
 
 def test_forks_in_the_midst_of_calls(free_port, program, connected):
-    """Children are made while gRPC is busy in other threads: none hangs, no call fails."""
+    """Forking while gRPC is busy in other threads hangs no child and fails no call."""
     text = """
     import os
     from conveyor_sdk import run, sink
@@ -212,7 +212,7 @@ def test_forks_in_the_midst_of_calls(free_port, program, connected):
 
 
 def test_children_that_may_crash_are_announced(free_port, program, connected):
-    """gRPC has its own idea of forks if it was imported first; the log names the remedy, once."""
+    """If gRPC was imported before the SDK, a fork logs one warning with the remedy."""
     text = """
     import grpc, os
     from conveyor_sdk import run, sink
@@ -237,7 +237,7 @@ def test_children_that_may_crash_are_announced(free_port, program, connected):
 
 @pytest.mark.parametrize("family", [socket.AF_INET, socket.AF_UNIX])
 def test_a_worker_that_outlives_who_pushed_does_not_stay_connected(family, program, tmp_path):
-    """The sidecar hears at once that the application is gone."""
+    """The sidecar's connection closes when the application dies, despite a forked child."""
     text = """
     import asyncio, os, time
     from conveyor_sdk import PushClient
@@ -272,7 +272,7 @@ def test_a_worker_that_outlives_who_pushed_does_not_stay_connected(family, progr
 
 
 def test_services_of_children_that_were_forked_first(free_port, program, connected):
-    """A parent that forks before it serves, as application servers do, has children that serve."""
+    """Children that are forked before serving starts, as in application servers, can serve."""
     text = """
     import os, signal
     from conveyor_sdk import run, sink

@@ -101,7 +101,7 @@ def test_what_an_editor_adds_to_a_file_is_not_of_the_token(form: str, tmp_path: 
 
 
 def test_the_token_stays_on_its_machine() -> None:
-    """These are texts; nothing is connected to."""
+    """The token is used only for local addresses. The test opens no connection."""
     for beside in ("127.0.0.1:9091", "[::1]:9091", "localhost:9091", "unix:/run/a.sock"):
         assert token_for(beside, TOKEN) == TOKEN
     for elsewhere in ("192.0.2.7:9091", "127.0.0.1.example:9091", "localhost.example:1", "a:1"):

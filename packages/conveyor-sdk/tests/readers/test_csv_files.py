@@ -45,9 +45,9 @@ def rows(path: Path, resume: int | None = None, *, growing: bool = False) -> lis
     ],
 )
 def test_whoever_saved_it_the_rows_are_the_same(file: Path, data: bytes) -> None:
-    """Marks, encodings, line ends, delimiters, empty rows and columns, quotes.
+    """BOM, encoding, line ending, delimiter, padding and quoting do not affect the rows.
 
-    From each row on it goes on with the next.
+    Reading can resume after each row.
     """
     file.write_bytes(data)
     assert rows(file) == ROWS
@@ -56,7 +56,7 @@ def test_whoever_saved_it_the_rows_are_the_same(file: Path, data: bytes) -> None
 
 
 def test_rows_that_are_added_are_read_from_where_it_was(file: Path) -> None:
-    """After each row of the first look; a line break within quotes ends none."""
+    """Reading resumes after any row, and a quoted line break does not end a row."""
     file.write_bytes(TEXT.encode() + b'"Le\nMans";3\n')
     everything = [*ROWS, {"city": "Le\nMans", "amount": "3"}]
     found = list(csv_rows(file))
@@ -71,7 +71,7 @@ def test_rows_that_are_added_are_read_from_where_it_was(file: Path) -> None:
 def test_a_row_that_is_being_written_is_left_alone(
     file: Path, half: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Until its line ends, or the file does not grow for a while: many editors end no last line."""
+    """An unterminated last row is read only after the file has stopped growing."""
     monkeypatch.setattr(csv_files, "SETTLED_S", 1000.0)
     file.write_text(TEXT + half)
     assert rows(file, growing=True) == ROWS
@@ -84,7 +84,7 @@ def test_a_row_that_is_being_written_is_left_alone(
 
 
 def test_a_last_row_without_a_line_end_is_read_once(file: Path) -> None:
-    """Whatever is written behind it."""
+    """An unterminated last row is not repeated after more rows are appended."""
     file.write_text(TEXT.rstrip())
     *_, (_, last) = csv_rows(file)
     with file.open("a") as more:
@@ -102,7 +102,7 @@ def test_a_last_row_without_a_line_end_is_read_once(file: Path) -> None:
     ],
 )
 def test_a_file_that_was_changed_before_that_place_is_refused(file: Path, changed: str) -> None:
-    """To go on there would skip rows without a word, though all lines are as long as they were."""
+    """Resuming in a modified file fails, because it could silently skip rows."""
     file.write_text(TEXT)
     *_, (_, last) = csv_rows(file)
     file.write_text(changed)
@@ -111,7 +111,7 @@ def test_a_file_that_was_changed_before_that_place_is_refused(file: Path, change
 
 
 def test_what_a_row_lacks_or_has_too_much_is_told(file: Path) -> None:
-    """And not left out."""
+    """A missing field is None, and surplus fields are kept under the empty name."""
     file.write_text("city;amount\nKöln\nNice;2;x;y\n")
     short, long = rows(file)
     assert short == {"city": "Köln", "amount": None}
@@ -119,7 +119,7 @@ def test_what_a_row_lacks_or_has_too_much_is_told(file: Path) -> None:
 
 
 def test_a_file_that_cannot_be_read_says_why(file: Path) -> None:
-    """It is looked for again. A stray quote does not swallow the rows behind it."""
+    """A missing file, a compressed file and a stray quote each raise Busy with the cause."""
     with pytest.raises(Busy, match="No such file"):
         rows(file)
     file.write_bytes(gzip.compress(TEXT.encode()))

@@ -158,7 +158,7 @@ def test_an_encoding_can_be_named(read):
     ],
 )
 def test_offsets_from_release_0_2_resume_at_the_next_row(read, text, offsets, left):
-    """That release took a title for the header, so its first offset may be the real header's."""
+    """Release 0.2 read a title as the header, so its offset may point at the real header."""
     for offset, count in zip(offsets, left, strict=True):
         assert read(text, offset + 1) == ROWS[len(ROWS) - count :]
 
@@ -193,7 +193,7 @@ def test_resuming_at_any_offset_gives_the_rest_of_the_first_read(tmp_path):
         lines += chance.choices(BODY_LINES, k=chance.randint(1, 5))
         path.write_text("\n".join(lines).replace(",", chance.choice(",;")))
         found = []
-        with contextlib.suppress(Busy):  # an ambiguous header, so there is no offset
+        with contextlib.suppress(Busy):  # An ambiguous header yields no offsets.
             found = list(csv_rows(path))
         for place, (_, offset) in enumerate(found, 1):
             assert list(csv_rows(path, offset + 1)) == found[place:], (seed, lines)
@@ -202,7 +202,7 @@ def test_resuming_at_any_offset_gives_the_rest_of_the_first_read(tmp_path):
 
 
 def test_a_final_cr_in_a_growing_file_may_become_crlf(read, monkeypatch):
-    """Read too early, the row would have two different offsets."""
+    """A row that ends in CR is held back, or it could get two different offsets."""
     monkeypatch.setattr(csv_files, "SETTLED_S", 1000.0)
     assert read(TABLE.replace("\n", "\r\n")[:-1], growing=True) == ROWS[:1]
 

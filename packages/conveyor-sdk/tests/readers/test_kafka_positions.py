@@ -79,7 +79,7 @@ async def test_a_plain_offset_of_an_earlier_release_resumes_and_gains_an_identit
 
 @pytest.mark.asyncio
 async def test_the_position_moves_over_markers_and_aborted_messages(kafka):
-    """So retention, which deletes them too, leaves the position in range."""
+    """Skipping markers keeps the position in range when retention deletes them."""
     name = make_topic(kafka.servers, unique("idle"))
     open_transaction(kafka.servers, name, b"kept").commit_transaction()
     wait_for(lambda: offsets(kafka.servers, name) == (0, 2), "the commit marker")

@@ -93,7 +93,7 @@ async def test_a_connection_failure_names_its_cause(
         KafkaDatabase(servers, config=config),
     )
     reason = ""
-    for _ in range(10):  # a slow broker may not have rejected the client yet
+    for _ in range(10):  # A slow broker may not have rejected the client yet.
         with pytest.raises(Busy) as raised:
             await topic.partitions() if side == "source" else database.written("default/p/save")
         if cause in (reason := raised.value.reason):

@@ -1,4 +1,4 @@
-"""Topics of Kafka as sources."""
+"""Kafka topics as sources."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def produce(servers: str, topic: str, numbers: range, partition: int = 0) -> Non
 
 
 def test_a_source_reads_all_partitions(broker: str) -> None:
-    """With key, headers and time."""
+    """Records of all partitions arrive with their key, headers and event time."""
     name = make_topic(broker, unique("orders"), 3)
     for partition in range(3):
         produce(broker, name, range(partition * 10, partition * 10 + 10), partition)
@@ -63,14 +63,14 @@ def test_a_source_reads_all_partitions(broker: str) -> None:
 
 @pytest.mark.asyncio
 async def test_reading_goes_on_where_it_was_and_waits_for_more(broker: str) -> None:
-    """This also holds after a reader's buffer has filled up."""
+    """Reading starts at the position and waits for new messages, also after backpressure."""
     name = make_topic(broker, unique("growing"))
     total = COUNT_MAX * 3
     produce(broker, name, range(total))
     topic = KafkaTopic(broker, name)
     records = topic.records("0", 5)
     assert (await anext(records))[1] == 5
-    await asyncio.sleep(0.5)  # until it is held back
+    await asyncio.sleep(0.5)  # Let the reader's buffer fill up.
     offsets = [(await anext(records))[1] for _ in range(6, total)]
     assert offsets == [*range(6, total)]
     later = asyncio.create_task(anext(records))
@@ -88,7 +88,7 @@ async def test_reading_goes_on_where_it_was_and_waits_for_more(broker: str) -> N
 
 @pytest.mark.asyncio
 async def test_the_end_is_behind_what_is_not_decided_yet(broker: str) -> None:
-    """A bounded source waits for an open transaction of others, and reads what follows it."""
+    """A bounded source waits for another producer's open transaction and reads past it."""
     name = make_topic(broker, unique("undecided"))
     produce(broker, name, range(3))
     other = open_transaction(broker, name, b"x")
@@ -107,7 +107,7 @@ async def test_the_end_is_behind_what_is_not_decided_yet(broker: str) -> None:
 
 @pytest.mark.asyncio
 async def test_a_partition_that_is_opened_anew_gets_nothing_of_before(broker: str) -> None:
-    """As when a source is told to read from elsewhere."""
+    """A reopened partition delivers no messages that were buffered before the seek."""
     name = make_topic(broker, unique("sought"))
     produce(broker, name, range(3_000))
     topic = KafkaTopic(broker, name)
@@ -119,7 +119,7 @@ async def test_a_partition_that_is_opened_anew_gets_nothing_of_before(broker: st
 
 @pytest.mark.asyncio
 async def test_what_cannot_be_read_is_said(broker: str) -> None:
-    """Messages that Kafka has deleted are not passed over in silence."""
+    """Deleted offsets, a missing topic and an unavailable broker raise specific errors."""
     name = make_topic(broker, unique("short"))
     produce(broker, name, range(3))
     with pytest.raises(Reject, match="ends at offset 3, before the position 7"):
@@ -144,7 +144,7 @@ async def test_what_cannot_be_read_is_said(broker: str) -> None:
 def test_a_gap_where_reading_goes_on_is_nothing_strange(
     broker: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Kafka itself has an offset for the end of each transaction."""
+    """An offset gap on resume logs no warning, because transaction markers use offsets."""
     topic = KafkaTopic(broker, make_topic(broker, unique("gaps")))
 
     @source(partitions=topic.partitions, stable_offsets=True)
@@ -202,7 +202,7 @@ async def test_a_timestamp_that_is_no_date_does_not_block_its_partition(broker, 
 
 
 def produce_header_name(servers, topic, name):
-    """Write the value "0" with a header by a Produce request: the client encodes names itself."""
+    """Write "0" with a raw Produce request, because the client encodes header names."""
     record = b"\0\0\0\x01\x020\x02" + bytes([2 * len(name)]) + name + b"\x01"
     now = int(AT.timestamp() * 1000)
     checked = struct.pack(">hiqqqhiiB", 0, 0, now, now, -1, -1, -1, 1, 2 * len(record)) + record

@@ -48,7 +48,7 @@ def clock(monkeypatch):
 
 
 class Gauge:
-    """Counts who is inside at once, and how often each value came.
+    """Counts concurrent handlers and the calls for each value.
 
     Handlers pass in groups, so a test fails unless that many run at once from start to end.
     """
@@ -72,7 +72,7 @@ class Gauge:
 
 @pytest.mark.asyncio
 async def test_a_call_with_many_records_runs_as_many_handlers_as_declared():
-    """Not fewer, whatever the size of the call, and not more."""
+    """One large call runs exactly `concurrency` handlers at once."""
     gauge = Gauge(10)
 
     @sink(concurrency=10)
@@ -93,7 +93,7 @@ async def test_a_call_with_many_records_runs_as_many_handlers_as_declared():
 
 @pytest.mark.asyncio
 async def test_records_of_one_turn_are_never_handled_side_by_side():
-    """An ordered edge is ordered with many handlers, too."""
+    """An ordered edge stays ordered with concurrent handlers."""
     order: dict[int, list[int]] = {0: [], 1: [], 2: []}
 
     @sink(concurrency=8)
@@ -108,7 +108,7 @@ async def test_records_of_one_turn_are_never_handled_side_by_side():
 
 @pytest.mark.asyncio
 async def test_outputs_keep_the_order_of_their_inputs():
-    """Whichever handler is done first; routes, filtered records and failures are told rightly."""
+    """Outputs, routes and failures match their inputs whichever handler finishes first."""
 
     @transform(concurrency=5)
     async def spread(value: int):
@@ -129,7 +129,7 @@ async def test_outputs_keep_the_order_of_their_inputs():
 
 @pytest.mark.asyncio
 async def test_keys_are_looked_up_side_by_side():
-    """The answers stand in the order of the keys."""
+    """Concurrent lookups return their results in key order."""
     gauge = Gauge(4)
 
     @lookup(concurrency=4)
@@ -149,7 +149,7 @@ async def test_keys_are_looked_up_side_by_side():
 @pytest.mark.asyncio
 @pytest.mark.parametrize("concurrency", [1, 3])
 async def test_a_call_is_answered_well_before_its_time_out(concurrency, clock):
-    """What was not begun is given back; nothing of it was touched."""
+    """After half of the timeout, the remaining records are returned as NOT_BEGUN."""
     handled: list[int] = []
 
     lock = threading.Lock()
@@ -174,7 +174,7 @@ async def test_a_call_is_answered_well_before_its_time_out(concurrency, clock):
 @pytest.mark.parametrize("batched", [False, True])
 @pytest.mark.parametrize("seconds", [0.8, 1.6])
 async def test_a_call_behind_a_slow_record_is_given_back(batched, seconds, clock, monkeypatch):
-    """It loses no attempt by it, and is handled when it comes again: nobody waits there then."""
+    """A call queued behind a slow record is returned as NOT_BEGUN and succeeds on retry."""
     handled: list[int] = []
 
     entered, queued, released = threading.Event(), threading.Event(), threading.Event()
@@ -217,7 +217,7 @@ async def test_a_call_behind_a_slow_record_is_given_back(batched, seconds, clock
 
 @pytest.mark.asyncio
 async def test_what_waits_in_vain_is_given_back_in_the_form_of_its_kind():
-    """Of transforms and lookups, too; a further part of a call like a call."""
+    """Transforms and lookups that get no slot in time also respond with NOT_BEGUN."""
     release = threading.Event()
 
     @transform
@@ -250,7 +250,7 @@ async def test_what_waits_in_vain_is_given_back_in_the_form_of_its_kind():
 
 @pytest.mark.asyncio
 async def test_a_process_that_stops_ends_its_calls_after_the_record_in_hand():
-    """The call is answered, with the rest given back, and nothing is cut off."""
+    """On shutdown the current record completes and the rest are returned as NOT_BEGUN."""
     begun = asyncio.Event()
 
     @sink

@@ -9,7 +9,7 @@ from conveyor_sdk.wire import info_pb2, info_pb2_grpc
 
 @pytest.mark.asyncio
 async def test_only_a_sidecar_that_understands_it_is_told_of_no_partitions() -> None:
-    """An older one would read a partition "0", so it gets the last description with partitions."""
+    """An older sidecar gets the last non-empty description, or it would read partition "0"."""
     files: list[str] = []
 
     @source(partitions=lambda: files, stable_offsets=True)

@@ -11,7 +11,7 @@ from conveyor_sdk.handlers.calls.call_time import NO_LIMIT, CallTime
 @pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_callers_take_turns():
-    """A stage with many calls does not keep another from its turn."""
+    """A stage with many calls does not starve another stage."""
     slots, order = HandlerSlots(1), []
 
     async def work(caller: str) -> None:
@@ -27,7 +27,7 @@ async def test_callers_take_turns():
 
 @pytest.mark.asyncio
 async def test_who_leaves_the_queue_takes_no_place_along():
-    """Neither when its time is over, nor when it is cancelled, be it at the very moment."""
+    """A waiter that times out or is cancelled leaks no slot, even if just granted one."""
     slots = HandlerSlots(1)
     since = await slots.take("a", NO_LIMIT)
     with pytest.raises(NoSlotInTime):

@@ -46,7 +46,7 @@ async def gives_up(call, has_started, abandoned):
 @pytest.mark.parametrize("ends", ["before", "after"])
 @pytest.mark.asyncio
 async def test_what_was_written_late_is_not_written_again(concurrency, ends, abandoned):
-    """It comes again before the handler has returned, or after it, and in other company."""
+    """A record redelivered in another batch, during or after its handler, is written once."""
     entered, release = threading.Event(), threading.Event()
     written = []
 
@@ -75,7 +75,7 @@ async def test_what_was_written_late_is_not_written_again(concurrency, ends, aba
 
 @pytest.mark.asyncio
 async def test_what_failed_late_is_tried_again(abandoned):
-    """And the places of failures are those of the call that is answered."""
+    """A late failure is retried, and failure indexes refer to the current call."""
     calls = []
 
     @sink(concurrency=2)
@@ -102,7 +102,7 @@ async def test_what_failed_late_is_tried_again(abandoned):
 
 @pytest.mark.asyncio
 async def test_late_outputs_of_a_transform_are_sent_when_their_records_come_again(abandoned):
-    """Several of one record, none of another; among those of a record that is new."""
+    """Late outputs are sent on redelivery, merged in order with those of new records."""
     calls = []
 
     @transform
@@ -132,7 +132,7 @@ async def test_late_outputs_of_a_transform_are_sent_when_their_records_come_agai
 
 
 def test_what_is_remembered_has_a_bound(monkeypatch):
-    """The oldest are forgotten first, by number and by bytes."""
+    """The oldest late responses are evicted at the record limit and at the byte limit."""
     monkeypatch.setattr("conveyor_sdk._runtime.late_responses.RECORDS_MAX", 3)
     monkeypatch.setattr("conveyor_sdk._runtime.late_responses.BYTES_MAX", 10)
     late = LateResponses()

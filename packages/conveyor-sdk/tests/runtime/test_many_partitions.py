@@ -21,7 +21,7 @@ def limits(records: int) -> record_pb2.Credit:
 
 @pytest.mark.asyncio
 async def test_a_grant_wakes_as_many_as_it_lets_send(monkeypatch) -> None:
-    """In the order in which they came."""
+    """A grant wakes only as many waiters as it has credit for, in arrival order."""
     credit, sent = Credit(), []
 
     async def send(number: int) -> None:
@@ -52,7 +52,7 @@ async def test_a_grant_wakes_as_many_as_it_lets_send(monkeypatch) -> None:
 
 @pytest.mark.asyncio
 async def test_who_waits_no_longer_passes_the_turn_on() -> None:
-    """Whether it had been woken already or not."""
+    """A cancelled waiter does not block the next, whether or not it was already woken."""
     credit = Credit()
     first, second, third = (asyncio.create_task(credit.available()) for _ in range(3))
     await asyncio.sleep(0)
@@ -65,7 +65,7 @@ async def test_who_waits_no_longer_passes_the_turn_on() -> None:
 
 @pytest.mark.asyncio
 async def test_partitions_that_are_opened_together_are_asked_for_once() -> None:
-    """And one that is new is found at once."""
+    """Opening many partitions rarely calls `partitions`, yet a new one is found at once."""
     names, asked = [str(number) for number in range(MANY)], 0
 
     def partitions() -> list[str]:

@@ -1,4 +1,4 @@
-"""Programs as users write them: a process of its own, signals, exit codes, messages."""
+"""User programs in their own process: signals, exit codes and messages."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ run(drain={drain})
 @pytest.mark.processes
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_drains(number, free_port, program, connected):
-    """The call in flight is answered, generators are closed, the exit status is 0."""
+    """On a signal, the call in flight completes and the process exits with status 0."""
     port = free_port()
     with program(PROGRAM.format(drain=20), PORT=port) as process, connected(port) as channel:
         read = source_pb2_grpc.SourceStub(channel).Read(
@@ -80,7 +80,7 @@ def test_a_signal_drains(number, free_port, program, connected):
 
 @pytest.mark.processes
 def test_a_handler_that_never_returns_does_not_keep_the_process(free_port, program, connected):
-    """After the drain time the process leaves without it, with status 1 and a warning."""
+    """After the drain timeout, the process logs a warning and exits with status 1."""
     port = free_port()
     with program(PROGRAM.format(drain=0.2), PORT=port) as process, connected(port) as channel:
         request = sink_pb2.SinkRequest(records=[record_pb2.Record(payload=b'"for ever"')])
@@ -115,7 +115,7 @@ def test_a_second_signal_ends_the_drain(free_port, program, connected):
 @pytest.mark.processes
 @pytest.mark.parametrize("first", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_that_is_repeated_by_a_process_manager(first, free_port, program, connected):
-    """SIGTERM to the group and to its leader, or after Ctrl-C, is one wish: calls are answered."""
+    """SIGTERM after SIGTERM or Ctrl-C does not cut the drain short."""
     port = free_port()
     with program(PROGRAM.format(drain=20), PORT=port) as process, connected(port) as channel:
         request = sink_pb2.SinkRequest(records=[record_pb2.Record(payload=b'"x"')])
@@ -133,7 +133,7 @@ def test_a_signal_that_is_repeated_by_a_process_manager(first, free_port, progra
 
 
 def test_signals_that_are_heard_in_the_wrong_order_are_one_wish():
-    """A busy process that finds Ctrl-C and SIGTERM waiting hears SIGTERM first."""
+    """A pending SIGTERM and SIGINT count as one request, even if SIGTERM is handled first."""
     wish = StopWish()
     wish.hear(signal.SIGTERM)
     wish.hear(signal.SIGINT)
@@ -144,7 +144,7 @@ def test_signals_that_are_heard_in_the_wrong_order_are_one_wish():
 
 @pytest.mark.processes
 def test_the_first_free_port_of_the_range_is_taken(program):
-    """Two programs side by side find places of their own; a full range is an error."""
+    """A program takes the next free port of the range, and fails if none is free."""
     with socket.create_server(("127.0.0.1", 0)) as first:
         start = first.getsockname()[1]
         environ = {"PORT": "", "DISCOVERY_START_PORT": start, "DISCOVERY_END_PORT": start}
@@ -163,7 +163,7 @@ def test_the_first_free_port_of_the_range_is_taken(program):
 
 @pytest.mark.processes
 def test_a_program_without_services_says_so(program):
-    """One line, status 1, no stack trace."""
+    """A program without services exits with status 1 and no stack trace."""
     with program("from conveyor_sdk import run; run()", PORT=0) as process:
         _, err = process.communicate(timeout=30)
     assert process.returncode == 1

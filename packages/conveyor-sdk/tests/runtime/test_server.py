@@ -59,7 +59,7 @@ def request_of(*values, service="", batch_id=0):
 
 @pytest.mark.asyncio
 async def test_describe_and_reflection_say_the_same_and_no_more():
-    """Reflection lists what is implemented; Describe is the authority on it."""
+    """Describe and reflection list only the services that are implemented."""
     async with served(named("transform"), named("sink")) as (_, channel):
         described = await info_pb2_grpc.ServiceInfoStub(channel).Describe(
             info_pb2.DescribeRequest(), timeout=5
@@ -90,7 +90,7 @@ async def test_describe_and_reflection_say_the_same_and_no_more():
 
 @pytest.mark.asyncio
 async def test_unary_and_streamed_calls():
-    """Both forms answer, by batch_id; several services live in one process."""
+    """One process serves several services over unary and streaming calls."""
     tripled = transform(name="tripled")(lambda value: value * 3)
     async with served(named("transform"), tripled, named("sink")) as (_, channel):
         stub = transform_pb2_grpc.TransformStub(channel)
@@ -108,7 +108,7 @@ async def test_unary_and_streamed_calls():
 
 @pytest.mark.asyncio
 async def test_a_streamed_handler_that_cancels_its_own_task_fails_one_record():
-    """Libraries do so for a time-out, and may never take it back. The stream goes on."""
+    """The stream survives a handler that cancels its own task, as timeout libraries do."""
 
     @transform
     async def impatient(value: int) -> int:
@@ -130,7 +130,7 @@ async def test_a_streamed_handler_that_cancels_its_own_task_fails_one_record():
 @pytest.mark.asyncio
 @pytest.mark.parametrize("by", ["the sidecar", "a request that makes no sense"])
 async def test_a_stream_that_ends_begins_no_further_record(by):
-    """The handler that is cancelled with it is not taken for one that has failed."""
+    """A handler that is cancelled with its stream is not treated as a failed record."""
     entered, left = asyncio.Queue(), asyncio.Event()
 
     @transform
@@ -156,7 +156,7 @@ async def test_a_stream_that_ends_begins_no_further_record(by):
 
 @pytest.mark.asyncio
 async def test_calls_that_make_no_sense_are_refused():
-    """An unknown service is named with those that exist; a lineage that does not fit is invalid."""
+    """An unknown service is UNIMPLEMENTED, and malformed record IDs are INVALID_ARGUMENT."""
     tripled = transform(name="tripled")(lambda value: value * 3)
     async with served(named("transform"), tripled) as (_, channel):
         stub = transform_pb2_grpc.TransformStub(channel)
@@ -179,7 +179,7 @@ async def test_calls_that_make_no_sense_are_refused():
 
 @pytest.mark.asyncio
 async def test_a_source_over_the_wire():
-    """Open, credit, batch, Finished, and the stream closes from both ends."""
+    """After open and credit, a source sends a batch and Finished, and the stream closes."""
     async with served(named("source")) as (_, channel):
         stream = source_pb2_grpc.SourceStub(channel).Read(timeout=5)
         opening = source_pb2.OpenPartition(partition="0", resume=(2).to_bytes(8, "big"))
@@ -195,7 +195,7 @@ async def test_a_source_over_the_wire():
 
 @pytest.mark.asyncio
 async def test_a_blocking_handler_does_not_block_the_process():
-    """While it runs, health and Describe answer; a second call waits for its place."""
+    """Health checks and Describe respond while a handler blocks and other calls queue."""
     release = threading.Event()
     inside = []
 
@@ -256,7 +256,7 @@ async def test_a_call_that_is_given_up_keeps_its_place_until_it_returns():
 
 @pytest.mark.asyncio
 async def test_closing_finishes_calls_and_leaves_streams():
-    """What was begun is answered; streams end with UNAVAILABLE; generators are closed."""
+    """On close, calls complete, streams end with UNAVAILABLE and generators are closed."""
     release = threading.Event()
     inside = []
     closed = asyncio.Event()
@@ -309,7 +309,7 @@ async def test_closing_finishes_calls_and_leaves_streams():
 
 @pytest.mark.asyncio
 async def test_a_taken_port_is_an_error_with_a_remedy():
-    """Neither a listener of another kind nor a second server of ours may share it."""
+    """A server shares its port neither with another listener nor with a second server."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         assert not is_free("127.0.0.1", port)
@@ -324,7 +324,7 @@ async def test_a_taken_port_is_an_error_with_a_remedy():
 
 
 def test_what_cannot_be_served_is_said():
-    """Nothing at all, or two services that no manifest could tell apart."""
+    """A server rejects an empty list of services and two services with the same name."""
     with pytest.raises(ServeError, match="nothing to serve"):
         Server([])
     one, two = named("sink"), named("sink")
@@ -334,12 +334,12 @@ def test_what_cannot_be_served_is_said():
 
 
 def test_ports_come_from_the_environment():
-    """PORT, else the discovery range; nonsense is named."""
+    """PORT overrides the discovery range, and invalid values are reported."""
     assert candidate_ports({}) == list(range(50051, 50061))
     assert candidate_ports({"PORT": "7000"}) == [7000]
     assert candidate_ports({"PORT": ""}) == list(range(50051, 50061))
     assert candidate_ports({"DISCOVERY_START_PORT": "1", "DISCOVERY_END_PORT": "2"}) == [1, 2]
-    service = {"DISCOVERY_START_PORT": "tcp://10.0.0.1:1"}  # Kubernetes has one of that name
+    service = {"DISCOVERY_START_PORT": "tcp://10.0.0.1:1"}  # Kubernetes may set this name.
     assert candidate_ports(service) == candidate_ports({})
     for environ, why in (
         ({"PORT": "http"}, "PORT='http' is not a port"),
@@ -355,7 +355,7 @@ def test_ports_come_from_the_environment():
 
 @pytest.mark.asyncio
 async def test_a_service_that_cannot_be_described_costs_the_others_nothing():
-    """Who knows its partitions does not answer, or refuses; then the last ones count."""
+    """If listing partitions hangs or fails, Describe uses the last list or omits the source."""
     known = asyncio.Event()
 
     async def partitions():

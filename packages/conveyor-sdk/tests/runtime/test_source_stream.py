@@ -20,7 +20,7 @@ PLENTY = 10**9
 
 
 class Sidecar:
-    """The other end of a stream, in process: what it asks, and what it got."""
+    """An in-process fake of the sidecar's end of a source stream."""
 
     def __init__(self, origin, **call):
         self.requests: asyncio.Queue[source_pb2.ReadRequest | None] = asyncio.Queue(100)
@@ -95,7 +95,7 @@ def counter(count, **options):
 
 @pytest.mark.asyncio
 async def test_a_bounded_source_is_read_to_its_end_in_full_batches(monkeypatch):
-    """All records, in order, however slow the machine is, in batches that grow; then Finished."""
+    """All records arrive in order, in growing batches, followed by Finished."""
     monkeypatch.setattr(partition_stream, "LINGER_S", 60)
     monkeypatch.setattr(partition_stream, "QUICK_S", 60)
     monkeypatch.setattr("conveyor_sdk._runtime.sources.loop_share.HELD_S", 60)
@@ -112,7 +112,7 @@ async def test_a_bounded_source_is_read_to_its_end_in_full_batches(monkeypatch):
 
 @pytest.mark.asyncio
 async def test_nothing_is_sent_without_credit():
-    """Records and bytes are both limits; a batch may overshoot the bytes, never the records."""
+    """A batch may exceed the byte credit, but never the record credit."""
     async with Sidecar(counter(100)) as sidecar:
         await sidecar.open()
         await sidecar.settled()
@@ -123,7 +123,7 @@ async def test_nothing_is_sent_without_credit():
         await sidecar.grant(records=30, size=1)
         await sidecar.settled()
         assert len((await sidecar.answer()).batch.records) == 30
-        await sidecar.grant(records=10, size=1)  # an older grant that comes late
+        await sidecar.grant(records=10, size=1)  # An older grant arrives late.
         await sidecar.settled()
         assert sidecar.answers.empty()
         await sidecar.grant(records=95)
@@ -162,7 +162,7 @@ async def test_the_generator_runs_ahead_by_one_batch_at_most():
     ("waiting_max", "sizes"), [(1, [500, 500, 1000, 2000, 2000]), (0, [500] * 5)]
 )
 async def test_batches_that_wait_for_credit_grow_unless_many_do(monkeypatch, waiting_max, sizes):
-    """Also those that are never quick, as where several partitions take turns."""
+    """Batches that wait for credit grow even if they fill slowly, up to `WAITING_MAX`."""
     monkeypatch.setattr(partition_stream, "LINGER_S", 60)
     monkeypatch.setattr(partition_stream, "QUICK_S", 0)
     monkeypatch.setattr(partition_stream, "WAITING_MAX", waiting_max)
@@ -180,7 +180,7 @@ async def test_batches_that_wait_for_credit_grow_unless_many_do(monkeypatch, wai
 
 @pytest.mark.asyncio
 async def test_many_partitions_together_leave_the_loop_its_turns(monkeypatch):
-    """None keeps it for long, but one after the other they would: health checks had no answer."""
+    """Many busy partitions together do not block the event loop and its health checks."""
     now_s, names = 0.0, [str(number) for number in range(20)]
     monkeypatch.setattr("conveyor_sdk._runtime.sources.loop_share.monotonic", lambda: now_s)
 
@@ -224,19 +224,19 @@ async def test_a_trickle_is_not_held_up():
 
 @pytest.mark.asyncio
 async def test_what_a_source_yields_leaves_though_it_waits_without_await():
-    """As with a client that polls and knows no event loop: no record waits for the next one."""
+    """A source that blocks between records does not delay those it has already yielded."""
     sent = []
 
     @source(bounded=True)
     async def polled(resume):
         for number in range(1, 9):
             yield str(number), number
-            if number % 2 == 0:  # two come at a time
+            if number % 2 == 0:  # Records arrive in pairs.
                 time.sleep(0.15)
                 sent.append(sum(len(batch.batch.records) for batch in list(answers)))
 
     async with Sidecar(polled) as sidecar:
-        answers = sidecar.answers._queue  # all that has been written, read or not
+        answers = sidecar.answers._queue  # This holds every response written.
         await sidecar.grant()
         await sidecar.open()
         while not sent or sent[-1] < 8:
@@ -246,7 +246,7 @@ async def test_what_a_source_yields_leaves_though_it_waits_without_await():
 
 @pytest.mark.asyncio
 async def test_a_source_that_waits_too_long_gets_on_when_it_is_read_anew():
-    """Its stream may have been given up meanwhile; what it yields then leaves before it waits."""
+    """A reopened blocking source sends what it has yielded before it blocks again."""
     sent = []
 
     @source
@@ -270,7 +270,7 @@ async def test_a_source_that_waits_too_long_gets_on_when_it_is_read_anew():
 
 @pytest.mark.asyncio
 async def test_a_source_that_waits_without_await_hears_of_new_credit():
-    """It comes over the event loop, too."""
+    """A blocking source still lets the event loop deliver new credit."""
     pulled = 0
 
     @source
@@ -291,7 +291,7 @@ async def test_a_source_that_waits_without_await_hears_of_new_credit():
 @pytest.mark.asyncio
 @pytest.mark.parametrize("ahead", [0, 1])
 async def test_a_source_whose_offsets_are_one_too_high_is_told(ahead, caplog):
-    """It would lose a record at each restart, and nobody else could notice."""
+    """Offsets that are one too high log a warning, since each restart would lose a record."""
 
     async def numbers(resume):
         for number in range(resume or 0, 9):
@@ -308,7 +308,7 @@ async def test_a_source_whose_offsets_are_one_too_high_is_told(ahead, caplog):
 
 @pytest.mark.asyncio
 async def test_a_source_resumes_where_it_is_told():
-    """Opaque positions mean after the record, stable offsets the next one; from_start wins."""
+    """`resume` is the last opaque position or the next offset; `from_start` overrides it."""
     seen = []
 
     @source(bounded=True)
@@ -345,7 +345,7 @@ async def test_a_position_of_another_kind_is_a_failure_not_a_fresh_start():
 
 @pytest.mark.asyncio
 async def test_revoking_closes_the_generator_and_names_the_position():
-    """The position is that after the last record sent; finally blocks run."""
+    """Revoking runs `finally` blocks and returns the position after the last record sent."""
     closed = []
 
     @source(partitions=["a", "b"])
@@ -369,7 +369,7 @@ async def test_revoking_closes_the_generator_and_names_the_position():
         revoked = (await sidecar.answer()).revoked
         assert (revoked.partition, OpaquePositions().decode(revoked.position)) == ("a", 40)
         assert closed == ["a"]
-        await sidecar.revoke("b")  # never opened: there is nothing to give back
+        await sidecar.revoke("b")  # It was never opened, so it has no position.
         assert (await sidecar.answer()).revoked == source_pb2.Revoked(partition="b")
         await sidecar.open("b", resume=OpaquePositions().encode(5))
         await sidecar.grant(records=41)
@@ -381,7 +381,7 @@ async def test_revoking_closes_the_generator_and_names_the_position():
 
 @pytest.mark.asyncio
 async def test_opening_again_starts_anew():
-    """A second open replaces the first; records of the first that were not sent are dropped."""
+    """A second open replaces the first and drops the first one's unsent records."""
     async with Sidecar(counter(20)) as sidecar:
         await sidecar.open()
         await sidecar.settled()
@@ -393,7 +393,7 @@ async def test_opening_again_starts_anew():
 
 @pytest.mark.asyncio
 async def test_a_partition_that_does_not_exist_is_refused_by_name():
-    """With the names that there are; partitions that cannot be listed are said so."""
+    """The failure lists the existing partitions, or says why they cannot be listed."""
     async with Sidecar(counter(1)) as sidecar:
         await sidecar.open("7")
         failure = (await sidecar.answer()).failure
@@ -423,7 +423,7 @@ async def test_a_partition_that_does_not_exist_is_refused_by_name():
 )
 @pytest.mark.asyncio
 async def test_a_generator_that_raises_fails_after_what_it_yielded(error, kind, reason):
-    """No record that was yielded is lost; other partitions go on."""
+    """Records yielded before an exception are sent, and other partitions continue."""
 
     @source(partitions=["a", "b"], bounded=True)
     async def fragile(partition, resume):
@@ -456,7 +456,7 @@ async def test_a_generator_that_raises_fails_after_what_it_yielded(error, kind, 
 )
 @pytest.mark.asyncio
 async def test_what_cannot_be_sent_is_named(stable, items, reason):
-    """A source that replays in another order, or yields no pairs, is told so."""
+    """Invalid items, positions and offset orders fail the partition with the reason."""
 
     @source(stable_offsets=stable, bounded=True)
     async def odd(resume):
@@ -473,7 +473,7 @@ async def test_what_cannot_be_sent_is_named(stable, items, reason):
 @pytest.mark.asyncio
 @pytest.mark.parametrize("stable", [False, True])
 async def test_a_value_without_a_payload_form_is_named_and_the_source_goes_on(stable, caplog):
-    """Its place, which field is to blame, and the value; of each such record, but logged once."""
+    """Each unencodable value is reported with its position and field, but logged once."""
     values = [1, {"id": 7, "t": float("nan")}, 2, None, "\ud800", {"at": object}]
 
     @source(stable_offsets=stable, bounded=True)
@@ -502,7 +502,7 @@ async def test_a_value_without_a_payload_form_is_named_and_the_source_goes_on(st
 
 @pytest.mark.asyncio
 async def test_an_unbounded_source_that_returns_is_asked_again_later(monkeypatch):
-    """A poll that found nothing is no failure: it goes on behind the last record."""
+    """An unbounded source that returns is polled again from after its last record."""
     monkeypatch.setattr("conveyor_sdk._runtime.sources.partition_stream.REOPEN_AFTER_S", 0.01)
     table = ["a", "b"]
     polls = []
@@ -529,7 +529,7 @@ async def test_an_unbounded_source_that_returns_is_asked_again_later(monkeypatch
 @pytest.mark.parametrize("stable", [False, True])
 @pytest.mark.asyncio
 async def test_records_above_the_limit_become_named_tombstones(stable):
-    """Size, digest, place and position are sent instead; the records around it go on."""
+    """An oversized record is replaced by its size, digest and position; others are sent."""
     big = b"x" * (4 * 2**20)
 
     @source(bounded=True, stable_offsets=stable)
@@ -544,7 +544,7 @@ async def test_records_above_the_limit_become_named_tombstones(stable):
     assert last.HasField("finished")
     assert payloads(batches) == [b"a", b"b"]
     named, places, before = [], [], 0
-    for batch in batches:  # one, if the digests are quick
+    for batch in batches:  # Fast digests yield a single batch.
         named += batch.oversize
         places += [before + o.before for o in batch.oversize]
         before += len(batch.records)
@@ -576,7 +576,7 @@ async def test_batches_stay_within_the_bytes_of_a_message():
 
 @pytest.mark.asyncio
 async def test_ended_positions_are_told():
-    """The newest position of each partition reaches the function, plain or async."""
+    """The `ended` callback, plain or async, receives the latest acknowledged position."""
     told = asyncio.Queue(10)
 
     def make(name):
@@ -648,7 +648,7 @@ async def test_a_broken_connection_ends_the_stream():
 
 
 class MuteError(Exception):
-    """Its text cannot be had."""
+    """An exception whose `__str__` raises."""
 
     def __str__(self):
         raise KeyError("text")
@@ -657,7 +657,7 @@ class MuteError(Exception):
 @pytest.mark.asyncio
 @pytest.mark.parametrize("error", [None, GeneratorExit(), MuteError()])
 async def test_a_source_that_loses_its_connection_says_so(error):
-    """What was yielded is sent, then the failure, so that the partition is opened again."""
+    """Yielded records are sent before the failure that makes the sidecar reopen the source."""
 
     @source
     async def rows(resume):
@@ -665,7 +665,7 @@ async def test_a_source_that_loses_its_connection_says_so(error):
         if error is not None:
             raise error
         waiting = asyncio.get_running_loop().create_future()
-        waiting.cancel()  # as client libraries do when their connection breaks
+        waiting.cancel()  # Client libraries do this on a lost connection.
         await waiting
 
     async with Sidecar(rows) as sidecar:
@@ -680,7 +680,7 @@ async def test_a_source_that_loses_its_connection_says_so(error):
 @pytest.mark.asyncio
 @pytest.mark.parametrize("error", [StopIteration(), asyncio.CancelledError(), SystemExit(1)])
 async def test_a_function_for_ended_that_fails_is_called_again(error, caplog):
-    """With the next position, whatever it raised in its thread."""
+    """After any exception, the `ended` callback is still called with the next position."""
     told = []
 
     @source
@@ -705,7 +705,7 @@ async def test_a_function_for_ended_that_fails_is_called_again(error, caplog):
 
 @pytest.mark.asyncio
 async def test_what_a_source_has_yielded_is_sent_when_its_process_stops():
-    """The generator is closed where it waits; its last records go out when there is credit."""
+    """On shutdown the generator is closed, and its last records are sent given credit."""
     waiting, closed = asyncio.Event(), asyncio.Event()
 
     @source(name="taken")
@@ -736,7 +736,7 @@ async def test_what_a_source_has_yielded_is_sent_when_its_process_stops():
 
 @pytest.mark.asyncio
 async def test_a_queue_hears_of_all_that_it_gave_before_its_process_stops():
-    """It would hand out again what nobody told it to be done."""
+    """Shutdown waits for acknowledgements, so that a queue does not redeliver its records."""
     heard = []
     queue = counter(5)
     queue.bounded = False
@@ -756,7 +756,7 @@ async def test_a_queue_hears_of_all_that_it_gave_before_its_process_stops():
 
 @pytest.mark.asyncio
 async def test_an_old_time_out_does_not_hide_a_lost_connection():
-    """Some libraries cancel the task for a time-out, and never take that back."""
+    """A cancellation left over from a library's timeout does not mask a later failure."""
 
     @source
     async def polled(resume):
@@ -764,7 +764,7 @@ async def test_an_old_time_out_does_not_hide_a_lost_connection():
         try:
             await asyncio.sleep(10)
         except asyncio.CancelledError:
-            yield 1, 1  # nothing came in time: go on
+            yield 1, 1  # Continue after the timeout.
         waiting = asyncio.get_running_loop().create_future()
         waiting.cancel()
         await waiting

@@ -21,7 +21,7 @@ async def idle(value: int) -> None:
 
 @pytest.mark.asyncio
 async def test_code_that_blocks_the_loop_is_named_once(caplog: pytest.LogCaptureFixture) -> None:
-    """With file, line and function, and with what to do."""
+    """The warning names the file, line and function, and suggests a remedy."""
     async with Server([idle]):
         for _ in range(2):
             waits_without_await()
@@ -35,7 +35,7 @@ async def test_code_that_blocks_the_loop_is_named_once(caplog: pytest.LogCapture
 
 @pytest.mark.asyncio
 async def test_a_loop_that_waits_is_not_still(caplog: pytest.LogCaptureFixture) -> None:
-    """Nor is one beside a thread that takes its time."""
+    """A slow thread beside an idle event loop is not reported as a stall."""
     caplog.set_level(logging.WARNING)
     async with Server([idle]):
         await asyncio.to_thread(time.sleep, 1.5 * STILL_S)

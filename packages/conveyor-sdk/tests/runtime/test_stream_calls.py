@@ -132,7 +132,7 @@ CALL = encode_call(record_pb2.Call(pipeline="p", stage="s"))
 
 @pytest.mark.asyncio
 async def test_a_transform_answers_the_same_with_an_index(client: Client) -> None:
-    """What gRPC's answer has to be parsed for stands beside the answer on the stream."""
+    """The stream transport's index yields the same result as parsing the gRPC response."""
     request = service_request(CALL, [frame_of(list(range(100))).body], b"", 7)
     client.call(PROCESS_METHOD, request)
     head, payload = await client.next()
@@ -143,7 +143,7 @@ async def test_a_transform_answers_the_same_with_an_index(client: Client) -> Non
 
 @pytest.mark.asyncio
 async def test_a_lookup_knows_its_stage(client: Client) -> None:
-    """Keys have no lineage, so that its context has none."""
+    """A lookup's context has its stage although keys have no record IDs."""
     call = record_pb2.Call(pipeline="p", stage="with-user")
     request = lookup_pb2.LookupRequest(call=call, keys=[b"7"])
     client.call("/conveyor.service.v1.Lookup/Find", request.SerializeToString())
@@ -155,7 +155,7 @@ async def test_a_lookup_knows_its_stage(client: Client) -> None:
 
 @pytest.mark.asyncio
 async def test_a_sink_knows_the_lineage_that_was_not_sent(client: Client) -> None:
-    """It is computed from the index where a handler asks for it, equal to what gRPC carries."""
+    """Record IDs computed from the index equal those that gRPC carries."""
     frame = frame_of([5, 6])
     seen.clear()
     client.call(WRITE_METHOD, service_request(CALL, [frame.body], b"", 0), index=index_of(frame))
@@ -171,7 +171,7 @@ async def test_a_sink_knows_the_lineage_that_was_not_sent(client: Client) -> Non
 
 @pytest.mark.asyncio
 async def test_a_source_is_read_as_over_grpc(client: Client) -> None:
-    """Batches come with positions and an index, within the credit, and then the end."""
+    """Both transports deliver the same records and positions, followed by Finished."""
     opening = source_pb2.ReadRequest(open=source_pb2.OpenPartition(partition="0", from_start=True))
     opening.call.service = "numbers"
     credit = source_pb2.ReadRequest(credit=record_pb2.Credit(records_limit=2_000, bytes_limit=9999))
@@ -217,7 +217,7 @@ async def test_a_source_is_read_as_over_grpc(client: Client) -> None:
     ],
 )
 async def test_calls_fail_as_over_grpc(client, method, request_, status, words) -> None:
-    """With a status and a sentence; the connection and other calls go on."""
+    """A failed call returns a status and a message, and the connection stays usable."""
     client.call(method, request_)
     head, _ = await client.next()
     assert (head.end, head.status) == (True, grpc.StatusCode[status].value[0])
@@ -228,14 +228,14 @@ async def test_calls_fail_as_over_grpc(client, method, request_, status, words) 
 
 @pytest.mark.asyncio
 async def test_a_message_without_a_head_ends_the_connection(client: Client) -> None:
-    """It cannot be said which call it belongs to."""
+    """A message without a header cannot be matched to a call, so the connection closes."""
     client.stream.send(b"\xff\xff\xff\xff")
     assert "shorter than its head" in await client.stream.closed()
 
 
 @pytest.mark.asyncio
 async def test_only_who_has_asked_is_served(client: Client) -> None:
-    """The ticket of a process that had the place before is of no use."""
+    """The ticket of an earlier process at the same address is rejected."""
     with pytest.raises(StreamRefused, match="belongs to another process"):
         await connect(Offer(client.offer.place, new_ticket()), "127.0.0.1", SERVICES_PURPOSE, print)
 
@@ -245,9 +245,9 @@ async def test_only_who_has_asked_is_served(client: Client) -> None:
 async def test_calls_of_a_sidecar_that_stays_away_are_cancelled(
     client: Client, monkeypatch, says_so: bool
 ) -> None:
-    """At once if it has let go, else when it has not come back in time."""
+    """Calls are cancelled at once on a clean close, and after a timeout on an abort."""
     monkeypatch.setattr(call_sessions, "KEPT_S", 60 if says_so else 0.01)
-    monkeypatch.setitem(globals(), "go_on", asyncio.Event())  # of this test's loop
+    monkeypatch.setitem(globals(), "go_on", asyncio.Event())  # Bind it to this test's loop.
     named = await connect(
         client.offer, "127.0.0.1", SERVICES_PURPOSE, lambda _: None, session=new_ticket()
     )
@@ -270,7 +270,7 @@ async def test_calls_of_a_sidecar_that_stays_away_are_cancelled(
 async def test_a_handler_that_cancels_its_own_task_fails_one_record(
     client: Client, monkeypatch
 ) -> None:
-    """Libraries do so for a time-out, and may never take it back."""
+    """A handler that cancels its own task, as timeout libraries do, fails only its record."""
 
     async def impatient(value: int, ctx) -> None:
         if value % 2:
@@ -315,7 +315,7 @@ async def test_a_call_that_nobody_wants_begins_no_further_record(
 
 @pytest.mark.asyncio
 async def test_a_handler_runs_in_a_task_of_the_loops_factory(client: Client, monkeypatch) -> None:
-    """Error trackers put their own there, to keep what they know of one task from the others."""
+    """Handlers use the loop's task factory, on which error trackers rely."""
     made, ran_in = [], []
 
     def factory(loop, coroutine, **options) -> asyncio.Task:
@@ -334,7 +334,7 @@ async def test_a_handler_runs_in_a_task_of_the_loops_factory(client: Client, mon
 
 @pytest.mark.asyncio
 async def test_an_answer_is_kept_until_it_is_confirmed(client: Client) -> None:
-    """No longer, and not for a caller that cannot come back."""
+    """A response is retained until confirmed, and only for a caller that can reconnect."""
     client.call(PROCESS_METHOD, CALL)
     await client.next()
     heard: asyncio.Queue[bytes] = asyncio.Queue()
@@ -354,7 +354,7 @@ async def test_an_answer_is_kept_until_it_is_confirmed(client: Client) -> None:
 
 @pytest.mark.asyncio
 async def test_a_stopping_process_ends_what_it_has_begun(client: Client) -> None:
-    """The call in flight is answered, a new one is refused, then the connection is closed."""
+    """On shutdown the call in flight completes, a new one fails, and the connection closes."""
     begun.clear()
     client.call(WRITE_METHOD, service_request(CALL, [frame_of([-1]).body], bytes(16), 0))
     await begun.wait()

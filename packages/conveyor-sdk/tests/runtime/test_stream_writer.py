@@ -49,7 +49,7 @@ async def settled():
 
 @pytest.mark.asyncio
 async def test_a_cancelled_write_is_waited_for_by_the_next_and_by_the_end():
-    """Cancelling stops the waiting, not the write; nothing overtakes it."""
+    """Cancelling a writer does not cancel its write, and later writes wait for it."""
     transport = Transport()
     writer = StreamWriter(transport.write)
     first = asyncio.create_task(writer.write("first"))
@@ -83,7 +83,7 @@ async def test_a_write_that_fails_fails_its_writer_alone():
 @pytest.mark.parametrize("stops", [False, True])
 @pytest.mark.asyncio
 async def test_a_sources_stream_ends_after_its_last_write(stops):
-    """Whether the sidecar closes the stream or the process stops in the middle of a write."""
+    """A source's stream finishes its current write on both close and shutdown."""
 
     @source
     async def endless(resume):
@@ -120,7 +120,7 @@ async def test_a_sources_stream_ends_after_its_last_write(stops):
 
 @pytest.mark.asyncio
 async def test_a_refused_request_ends_the_stream_after_the_write_under_way():
-    """One bad request on a stream does not cut another's answer in two."""
+    """An invalid request does not interrupt the response that is being written."""
     service = transform(name="kept")(lambda value: value)
     handlers = Handlers([service], Workers([service]))
     transport = Transport()

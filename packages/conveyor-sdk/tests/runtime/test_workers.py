@@ -17,7 +17,7 @@ from conveyor_sdk.wire import record_pb2, transform_pb2
 @pytest.mark.processes
 @pytest.mark.asyncio
 async def test_a_call_that_never_began_leaves_nothing_behind(monkeypatch):
-    """The process stops while one call runs and another waits for its thread or its place."""
+    """Shutdown leaves no unawaited coroutine for calls that wait for a thread or a slot."""
     begun, release = threading.Event(), threading.Event()
 
     @transform(name="slow", concurrency=2)
