@@ -26,7 +26,7 @@ ROWS = [
     tuple(cell.strip() for cell in line.strip("|").split("|"))
     for _, _, text in GROUPS
     for line in text.splitlines()
-    if re.match(r"\| \w", line) and not line.startswith("| | ")
+    if re.match(r"\| \w", line) and not line.startswith("| ID | ")
 ]
 
 
@@ -34,7 +34,7 @@ def test_each_group_is_numbered_without_a_gap() -> None:
     """And each row stands under its own heading."""
     assert [heading for heading, _, _ in GROUPS] == list(LETTERS.values())
     for letter, (_, _, text) in zip(LETTERS, GROUPS, strict=True):
-        numbers = re.findall(r"^\| (\w+) \|", text, re.MULTILINE)
+        numbers = re.findall(r"^\| ([A-Z]\d+) \|", text, re.MULTILINE)
         assert numbers == [f"{letter}{number}" for number in range(1, len(numbers) + 1)]
         assert numbers
 
