@@ -1,4 +1,4 @@
-"""Bugs that systems of this kind had, tried on this one. Each test names the report."""
+"""Regression tests for bugs of similar systems. Each test links to the report."""
 
 from __future__ import annotations
 
@@ -56,9 +56,10 @@ def simulated(test: Callable[[], Awaitable[None]]) -> Callable[[], None]:
 
 @pytest.mark.asyncio
 async def test_a_writer_that_slept_while_others_cleaned_up_overwrites_nothing() -> None:
-    """https://github.com/slatedb/slatedb/issues/352, https://github.com/delta-io/delta/issues/1410.
+    """A stalled writer cannot reuse a number that was pruned in the meantime.
 
-    The number that it wants to write is free again, and what it had looked at is gone.
+    See https://github.com/slatedb/slatedb/issues/352 and
+    https://github.com/delta-io/delta/issues/1410.
     """
     clock, store = ManualClock(), FaultyStore(MemoryStore())
     slow, quick = (CatalogManifestStore(store, clock=clock, whole_every=5) for _ in range(2))
@@ -86,7 +87,10 @@ async def test_a_writer_that_slept_while_others_cleaned_up_overwrites_nothing() 
 
 @pytest.mark.asyncio
 async def test_a_fence_holds_after_the_object_that_set_it_was_cleaned_up() -> None:
-    """https://github.com/slatedb/slatedb/issues/1622: there flushed writes were lost."""
+    """A fence still holds after the object that set it is pruned.
+
+    See https://github.com/slatedb/slatedb/issues/1622, where flushed writes were lost.
+    """
     clock, store = ManualClock(), MemoryStore()
     old, new = (FencedRegister(store, "register", clock=clock) for _ in range(2))
     await old.write(1, b"old")
@@ -104,7 +108,10 @@ async def test_a_fence_holds_after_the_object_that_set_it_was_cleaned_up() -> No
 
 @pytest.mark.asyncio
 async def test_a_write_that_timed_out_is_not_taken_for_that_of_another() -> None:
-    """https://github.com/slatedb/slatedb/issues/766: tried again, it finds its own object."""
+    """A retried write recognizes its own object.
+
+    See https://github.com/slatedb/slatedb/issues/766.
+    """
     store = FaultyStore(MemoryStore())
     register = FencedRegister(store, "register")
     for turn in range(1, 6):
@@ -113,7 +120,7 @@ async def test_a_write_that_timed_out_is_not_taken_for_that_of_another() -> None
 
 
 class Leaders:
-    """Processes that want to lead, each with faults of its own."""
+    """Candidates for leadership, each with its own faults."""
 
     def __init__(self, count: int) -> None:
         shared = MemoryStore()
@@ -130,7 +137,9 @@ class Leaders:
             store.reads_fail = store.writes_fail = store.lists_fail = fails
 
     async def live(self, seconds: float) -> list[int]:
-        """Return the token of who leads in the end; there are never two."""
+        """Run for a while, check that there is at most one leader, and return its token in a
+        list.
+        """
         tokens: list[int] = []
         for _ in range(round(seconds * 20)):
             await asyncio.sleep(0.05)
@@ -141,9 +150,11 @@ class Leaders:
 
 @simulated
 async def test_after_the_store_was_away_one_leads_and_nobody_by_an_old_lease() -> None:
-    """https://github.com/apache/curator/issues/1211, https://github.com/microsoft/etcd3/issues/158.
+    """After a store outage there is one leader, and no expired lease is used.
 
-    There two led, or the old one went on with what had run out.
+    See https://github.com/apache/curator/issues/1211 and
+    https://github.com/microsoft/etcd3/issues/158, where there were two leaders or the old one kept
+    an expired lease.
     """
     leaders = Leaders(3)
     (token,) = await leaders.live(5)
@@ -157,9 +168,11 @@ async def test_after_the_store_was_away_one_leads_and_nobody_by_an_old_lease() -
 
 @simulated
 async def test_a_store_that_is_away_for_moments_costs_no_leader() -> None:
-    """https://github.com/hashicorp/consul/pull/912, https://github.com/apache/curator/issues/1024.
+    """Brief store outages do not change the leader.
 
-    There one failed renewal, or each new connection, was the end of a leadership.
+    See https://github.com/hashicorp/consul/pull/912 and
+    https://github.com/apache/curator/issues/1024, where one failed renewal or any reconnection
+    ended a leadership.
     """
     leaders = Leaders(3)
     await leaders.live(5)
@@ -171,7 +184,10 @@ async def test_a_store_that_is_away_for_moments_costs_no_leader() -> None:
 
 
 def test_a_hand_over_to_a_node_that_dies_is_given_up_and_another_one_follows() -> None:
-    """https://github.com/cruise-control-for-kafka/cruise-control/issues/664: there it hung."""
+    """A handover to a node that dies is cancelled.
+
+    See https://github.com/cruise-control-for-kafka/cruise-control/issues/664, where it hung.
+    """
     limits = RotationLimits(gone_seconds=15, quiet_seconds=0, retry_seconds=1)
     rotation = Rotation(12, limits)
     one, two, heir = (NodeInfo(NodeId(number)) for number in (1, 2, 3))
@@ -194,7 +210,10 @@ def test_a_hand_over_to_a_node_that_dies_is_given_up_and_another_one_follows() -
 
 @pytest.mark.asyncio
 async def test_no_older_checkpoint_is_restored_because_a_newer_one_cannot_be_read() -> None:
-    """https://github.com/apache/flink/pull/16652: who begins to lead reads all, or fails."""
+    """A new leader either reads all decisions or fails; it never restores an older epoch.
+
+    See https://github.com/apache/flink/pull/16652.
+    """
     store = FaultyStore(MemoryStore())
     decisions = CheckpointDecisionStore(store, timeout=0)
     leader = EpochAllocator(store, decisions)
@@ -222,7 +241,10 @@ async def test_no_older_checkpoint_is_restored_because_a_newer_one_cannot_be_rea
 
 @simulated
 async def test_a_node_that_restarts_elsewhere_leaves_nothing_of_its_earlier_life() -> None:
-    """https://github.com/quickwit-oss/chitchat/issues/161 and 94: there it stayed for ever."""
+    """A node that restarts at a new address leaves no stale state.
+
+    See https://github.com/quickwit-oss/chitchat/issues/161 and issue 94, where it stayed forever.
+    """
     network = SimulatedNetwork(random.Random(1))
 
     async def start(number: int, address: str) -> GossipNode:

@@ -1,4 +1,4 @@
-"""Who leads, who takes part, and what event time the cluster has reached."""
+"""Leadership, participation and the cluster's watermark in `ClusterController`."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def said(
     return BarrierAnnouncement(epoch, 42, phase, min_watermark_ms=watermark)
 
 
-# ---------------------------------------------------------------------- who leads
+# leadership
 
 
 async def test_without_a_lease_the_lowest_active_id_leads() -> None:
@@ -130,7 +130,7 @@ async def test_all_agree_on_one_leader_and_a_lower_id_that_joins_takes_nothing_o
     cluster = Cluster(5, 6, 7)
     leader = await cluster.leader()
     cluster.start(1)
-    await asyncio.sleep(0.2)  # several renewals, at each of which it could
+    await asyncio.sleep(0.2)  # Several renewals pass, each a chance to take over.
     assert await cluster.leader() == leader
     assert cluster.nodes[1].is_gossip_leader()
     await cluster.stop()
@@ -165,7 +165,7 @@ async def test_a_leader_that_leaves_hands_over_first_and_stays_in_the_round() ->
     await cluster.stop()
 
 
-# ---------------------------------------------------------------------- who takes part
+# participants
 
 
 async def test_who_leaves_is_given_no_work_and_still_takes_part() -> None:
@@ -245,7 +245,7 @@ async def test_what_is_waited_for_is_found_behind_newer_rounds_and_without_a_cal
 
 async def test_an_announcement_whose_call_is_lost_is_found_in_the_slot() -> None:
     store = MemoryStore()
-    leader = ClusterController(NodeId(1), RaftKv(store, NodeId(1)))  # which calls nobody
+    leader = ClusterController(NodeId(1), RaftKv(store, NodeId(1)))  # This leader makes no calls.
     members = Watch([NodeInfo(NodeId(1))])
     follower = ClusterController(NodeId(2), RaftKv(store, NodeId(2)), None, members)
     await follower.start_barrier_server("127.0.0.1:0")

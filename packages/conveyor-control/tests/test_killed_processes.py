@@ -1,7 +1,7 @@
-"""Three processes take checkpoints all the time, and are killed one after the other.
+"""Three processes take checkpoints continuously, and are killed in turn.
 
-`CONVEYOR_KILL_SECONDS` says for how long; in 15 s each of them is killed, the leader included.
-The processes are this file: `python test_killed_processes.py DIRECTORY NODE ADDRESS...`.
+`CONVEYOR_KILL_SECONDS` sets the duration; 15 s is enough to kill each one, including the leader.
+The processes run this file: `python test_killed_processes.py DIRECTORY NODE ADDRESS...`.
 """
 
 from __future__ import annotations
@@ -41,11 +41,11 @@ SETTINGS = CountingSettings(
     patience=5.0,
 )
 RECOVERY_SECONDS = 90.0
-"""On a machine that is busy with other tests; alone it takes two or three."""
+"""Allows for a machine that is busy with other tests; an idle one needs 2 to 3 s."""
 
 
 async def take_part(directory: str, number: str, *addresses: str) -> None:
-    """Be one node, and say of each epoch what became of it."""
+    """Run one node, and print the outcome of each epoch."""
     node = NodeId(int(number))
     gossip = GossipNode(
         NodeInfo(node),
@@ -70,17 +70,17 @@ async def take_part(directory: str, number: str, *addresses: str) -> None:
 
 
 class Told(NamedTuple):
-    """What one life of a node was told: (epoch, whether it is committed), in that order."""
+    """The outcomes that one run of a node saw, as `(epoch, committed)` pairs in order."""
 
     node: int
     outcomes: list[tuple[int, bool]]
     leader: str = ""
-    """Whom it took for the leader in the end."""
+    """The last leader that the node knew."""
     leads: bool = False
 
 
 class Processes:
-    """Three nodes, each life with a file of what it says."""
+    """Three nodes. Each run of a node writes its output to its own file."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -95,7 +95,7 @@ class Processes:
             return subprocess.Popen(command, stdout=file)
 
     def replace(self, node: int, *, when_another_leads: bool = False) -> None:
-        """End a process as a crash does, start it anew, and wait until all go on."""
+        """Kill a process, restart it, and wait until all nodes commit again."""
         victim, newest = self.running[node], self.newest()
         assert victim.poll() is None, f"node {node} has ended by itself"
         victim.kill()
@@ -118,7 +118,7 @@ class Processes:
         return found
 
     def all_commit(self, after: int) -> bool:
-        """Whether the present lives of all nodes were in five committed epochs after this one."""
+        """Return whether every running node has seen five commits after an epoch."""
         latest = {life.node: life.outcomes for life in self.told()}
         return all(
             sum(committed for epoch, committed in outcomes if epoch > after) >= 5
@@ -126,13 +126,13 @@ class Processes:
         )
 
     def agree(self) -> bool:
-        """Whether the present lives name one leader, and only that one believes that it leads."""
+        """Return whether the running nodes name one leader, and only that node claims to lead."""
         latest = {life.node: life for life in self.told()}
         leading = [str(node) for node, life in latest.items() if life.leads]
         return len(leading) == 1 and {life.leader for life in latest.values()} == {*leading}
 
     def newest(self) -> int:
-        """Return the newest epoch of which anybody knows the outcome."""
+        """Return the newest epoch whose outcome any node knows."""
         return max((epoch for life in self.told() for epoch, _ in life.outcomes), default=0)
 
     def leader(self) -> int:
@@ -147,7 +147,7 @@ class Processes:
 
 
 def free_addresses(count: int) -> Iterator[str]:
-    """Yield addresses on loopback at which nobody listens."""
+    """Yield unused loopback addresses."""
     with ExitStack() as stack:
         for _ in range(count):
             one = stack.enter_context(socket.socket(socket.AF_INET, socket.SOCK_DGRAM))
@@ -163,7 +163,7 @@ def wait_until(test: Callable[[], bool], what: str) -> None:
 
 
 async def check(processes: Processes) -> int:
-    """Compare what all were told with the store; return how many epochs were committed."""
+    """Check the nodes' outcomes against the store, and return the number of commits."""
     decisions = CheckpointDecisionStore(processes.store, timeout=0)
 
     async def is_committed(epoch: int) -> bool:

@@ -1,4 +1,4 @@
-"""Who may be given work."""
+"""Which members may be assigned work."""
 
 from __future__ import annotations
 

@@ -62,7 +62,7 @@ def started(log: Path) -> list[str]:
 
 
 def wait_for_jobs(logs: list[Path], count: int) -> None:
-    """Wait until one of these processes has started so many jobs."""
+    """Wait until one of these processes has started `count` jobs."""
     end = time.monotonic() + 30
     while all(len(started(log)) < count for log in logs):
         assert time.monotonic() < end, "nobody starts jobs"
@@ -93,7 +93,7 @@ def test_jobs_go_on_when_the_leader_dies_or_freezes_and_none_is_started_twice(
         wait_for_jobs([log for log in logs if not started(log)], 2)
         for process in processes:
             process.send_signal(signal.SIGCONT)
-        time.sleep(0.5)  # what was frozen has time to do wrong
+        time.sleep(0.5)  # Give the resumed process time to misbehave.
     finally:
         for process in processes:
             process.kill()
@@ -103,7 +103,7 @@ def test_jobs_go_on_when_the_leader_dies_or_freezes_and_none_is_started_twice(
 
 
 async def leader(address: str) -> int:
-    """Ask node 1 who leads."""
+    """Ask node 1 for the leader's ID."""
     async with RemoteStore({1: address}) as store:
         try:
             await store.create("who", b"")

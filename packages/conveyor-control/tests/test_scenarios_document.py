@@ -1,4 +1,4 @@
-"""The list of scenarios is whole, and what it names is there."""
+"""The list of scenarios is complete, and refers only to tests that exist."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ ROWS = [
 
 
 def test_each_group_is_numbered_without_a_gap() -> None:
-    """And each row stands under its own heading."""
+    """Each group's rows are numbered consecutively under their own heading."""
     assert [heading for heading, _, _ in GROUPS] == list(LETTERS.values())
     for letter, (_, _, text) in zip(LETTERS, GROUPS, strict=True):
         numbers = re.findall(r"^\| ([A-Z]\d+) \|", text, re.MULTILINE)
@@ -41,7 +41,7 @@ def test_each_group_is_numbered_without_a_gap() -> None:
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row[0])
 def test_what_is_named_exists(row: tuple[str, ...]) -> None:
-    """Tests by file and name; "every" is said of those that run on each backend, and only then."""
+    """Every named test exists, and "every" marks exactly those that run on all backends."""
     _, scenario, shown, store = row
     assert scenario
     if shown.startswith("not at this level: "):
@@ -64,13 +64,11 @@ def _arguments(path: str, test: str) -> str:
 
 
 def test_every_row_names_only_rows_that_exist() -> None:
-    """Where one scenario points at another."""
     ids = {row[0] for row in ROWS}
     pointed = {name for row in ROWS for name in re.findall(r"\b[A-Z]\d+\b", " ".join(row[1:]))}
     assert pointed <= ids
 
 
 def test_every_scenario_of_the_simulator_is_listed() -> None:
-    """By its name."""
     shown = " ".join(row[2] for row in ROWS)
     assert set(re.findall(r"`simulator: (\w+)`", shown)) == set(scenario_names())

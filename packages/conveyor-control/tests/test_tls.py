@@ -1,4 +1,4 @@
-"""A node is who its certificate says; what cannot be used is refused before anything listens."""
+"""Nodes are identified by certificate, and unusable credentials are rejected at startup."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def identity(node_id: int, authority: Authority = AUTHORITY) -> ClusterTls:
 
 
 class WhoCalls(grpc.GenericRpcHandler):
-    """A server that tells its callers who they are, and holds a stream open for them."""
+    """A server that returns the caller's node ID, and offers an echo stream."""
 
     def __init__(self, tls: ClusterTls | None) -> None:
         self.tls = tls
@@ -101,7 +101,7 @@ async def test_without_tls_a_caller_is_who_it_says() -> None:
 
 @pytest.mark.asyncio
 async def test_strangers_do_not_get_through() -> None:
-    """In the clear, by another authority, or where another node than the expected one answers."""
+    """A call fails in plaintext, with another CA, or if the wrong node responds."""
     async with serving(identity(1)) as address:
         for channel in (
             open_cluster_channel(address, NodeId(1)),
@@ -113,7 +113,7 @@ async def test_strangers_do_not_get_through() -> None:
 
 @pytest.mark.asyncio
 async def test_new_files_are_for_new_connections_and_old_ones_go_on(tmp_path: Path) -> None:
-    """Another authority altogether: who has the old files only still talks, and cannot return."""
+    """After a change of CA, open connections continue, but old certificates cannot reconnect."""
     new = Authority("new")
     files = AUTHORITY.write(tmp_path, 1)
     paths = (files.certificate, files.key, files.ca)

@@ -1,4 +1,4 @@
-"""Levels: nobody misses the newest value, nobody is woken for nothing."""
+"""A watch always delivers the newest value, and causes no spurious wakeups."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ async def test_a_change_between_looking_and_waiting_is_not_missed() -> None:
             seen.append(value)
             if value == 5:
                 return
-            watch.publish(value + 2)  # while the reader is busy
+            watch.publish(value + 2)  # Publish while the reader is busy.
 
     await asyncio.wait_for(follow(), 1)
     assert seen == [1, 3, 5]

@@ -1,6 +1,6 @@
-"""Nodes come, leave and are cut off while all count and take checkpoints, with all parts together.
+"""End-to-end tests in which counting nodes join, leave and are partitioned.
 
-In simulated time, with the limits that programs have by default.
+The nodes take checkpoints throughout. The tests run in simulated time with the default limits.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ SETTINGS = CountingSettings(input_seconds=0.05, checkpoint_seconds=0.2)
 
 
 class Cluster:
-    """Nodes that lose nothing; `outcomes` is what they were told of epochs."""
+    """Nodes on a lossless network. `outcomes` has the epoch results that they saw."""
 
     def __init__(self, chance: random.Random, store: MemoryStore | None = None) -> None:
         self.chance = chance
@@ -44,7 +44,7 @@ class Cluster:
         self.outcomes: dict[int, bool] = {}
 
     def is_lost(self, sender: NodeId, receiver: NodeId) -> bool:
-        """Whether a call does not get through."""
+        """Return whether calls between two nodes are blocked."""
         return self.network.is_blocked(f"host-{sender}", f"host-{receiver}")
 
     def cut(self, *nodes: NodeId) -> None:
@@ -57,13 +57,13 @@ class Cluster:
             self.callees[node].host.failures = 1.0
 
     def heal(self) -> None:
-        """End that."""
+        """End the partition."""
         self.network.heal()
         for callee in self.callees.values():
             callee.host.failures = 0.0
 
     def leaders(self) -> list[NodeId]:
-        """Return who believes that it leads."""
+        """Return the nodes that consider themselves the leader."""
         return [node.node for node in self.nodes.values() if node.leads()]
 
     async def start(self, number: int) -> None:
@@ -84,7 +84,7 @@ class Cluster:
         host.spawn(counting.run())
 
     def end(self) -> None:
-        """End what runs."""
+        """Kill all nodes."""
         for callee in self.callees.values():
             callee.host.kill()
 
@@ -93,14 +93,14 @@ class Cluster:
         return sorted(begun for node in self.nodes.values() for begun in node.begun)
 
     async def wait_for_commits(self, count: int) -> None:
-        """Wait until so many more are committed."""
+        """Wait until `count` more checkpoints are committed."""
         wanted = sum(self.outcomes.values()) + count
         async with asyncio.timeout(60):
             while sum(self.outcomes.values()) < wanted:
                 await asyncio.sleep(0.1)
 
     async def check(self) -> int:
-        """Return how many inputs were counted, each once."""
+        """Check that each input was counted once, and return their number."""
         decisions = CheckpointDecisionStore(self.store, clock=LoopClock(), timeout=0)
 
         async def is_committed(epoch: int) -> bool:
@@ -115,7 +115,7 @@ class Cluster:
 def test_a_node_leaves_under_load_and_nothing_is_aborted_lost_or_repeated(
     leaves: Callable[[CountingNode], bool],
 ) -> None:
-    """It is gone within half a minute."""
+    """A node leaves within 30 seconds without aborting a checkpoint."""
 
     async def play(chance: random.Random) -> None:
         cluster = Cluster(chance)
@@ -141,7 +141,7 @@ def test_a_node_leaves_under_load_and_nothing_is_aborted_lost_or_repeated(
 
 
 class RecordingStore(MemoryStore):
-    """Keeps the order in which objects came, and has trouble with the parts of node 2."""
+    """A store that records the order of creation, and delays or rejects node 2's parts."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -159,7 +159,7 @@ class RecordingStore(MemoryStore):
 
 
 def test_a_checkpoint_is_committed_when_its_last_part_is_there_and_not_without_it() -> None:
-    """The decision names who has none."""
+    """A checkpoint commits only with all parts, and an abort names the node that failed."""
 
     async def play(chance: random.Random) -> None:
         store = RecordingStore()
@@ -212,7 +212,7 @@ def test_a_fourth_node_gets_its_share_under_load_and_each_input_counts_once() ->
 
 
 def test_of_two_halves_one_commits_and_assigns_and_then_all_follow_one_leader() -> None:
-    """It is the half that reaches the store. What the other one was about to do is not done."""
+    """Only the side of a partition that reaches the store commits checkpoints."""
 
     async def play(chance: random.Random) -> None:
         cluster = Cluster(chance)

@@ -35,7 +35,7 @@ Start = Callable[..., Awaitable[int]]
 
 
 class Info(info_pb2_grpc.ServiceInfoServicer):
-    """Describes what it is given."""
+    """A `ServiceInfo` servicer that returns the given descriptions."""
 
     def __init__(self, *services: info_pb2.ServiceDescription) -> None:
         self.services = services
@@ -48,7 +48,7 @@ class Info(info_pb2_grpc.ServiceInfoServicer):
 
 @pytest_asyncio.fixture
 async def serve() -> AsyncIterator[Start]:
-    """Start gRPC servers: ``await serve(listed, describe=..., add=..., port=...)`` -> port."""
+    """Yield `serve(listed, describe=..., add=..., port=...)`, which returns the server's port."""
     servers: list[grpc.aio.Server] = []
 
     async def start(
@@ -78,7 +78,7 @@ async def serve() -> AsyncIterator[Start]:
 
 
 class Collected:
-    """A sink that remembers what it was given, and writes while its gate is open."""
+    """A sink that collects its values, and blocks while its gate is closed."""
 
     def __init__(self) -> None:
         self.values: list[Any] = []
@@ -97,12 +97,12 @@ class Collected:
 
 @pytest.fixture
 def collected() -> Collected:
-    """The sink ``collect``, to be served by the test."""
+    """Return the sink `collect`, for the test to serve."""
     return Collected()
 
 
 def unused_port() -> int:
-    """Return what `free_port` is."""
+    """Return an unused port below the ephemeral range."""
     while True:
         port = 10_000 + secrets.randbelow(20_000)
         with socket.socket() as probe, contextlib.suppress(OSError):
@@ -112,20 +112,20 @@ def unused_port() -> int:
 
 @pytest.fixture
 def free_port() -> int:
-    """A port that was free a moment ago, and is none that the system gives to others by itself."""
+    """Return a port that was just free, outside the ephemeral range."""
     return unused_port()
 
 
 @pytest.fixture
 def metrics_port() -> int:
-    """Another one."""
+    """Return a second free port."""
     return unused_port()
 
 
 class FakeRouter(
     sidecar_pb2_grpc.SidecarServiceServicer, checkpoint_pb2_grpc.CheckpointServiceServicer
 ):
-    """A router of one, in memory: registrations, tables made by hand, positions."""
+    """A single in-memory router with registrations, hand-built tables and positions."""
 
     def __init__(self) -> None:
         self.revision = 1
@@ -152,7 +152,7 @@ class FakeRouter(
             self._changed.notify_all()
 
     async def until(self, test: Callable[[], object], timeout_s: float = 60) -> None:
-        """Wait until the routers' view satisfies the test."""
+        """Wait until the router's state satisfies a condition."""
         async with asyncio.timeout(timeout_s), self._changed:
             await self._changed.wait_for(lambda: bool(test()))
 
@@ -313,7 +313,7 @@ class FakeRouter(
 
 @pytest_asyncio.fixture
 async def router(serve: Start) -> FakeRouter:
-    """A fake router that serves."""
+    """Return a running fake router."""
     fake = FakeRouter()
 
     def add(server: grpc.aio.Server) -> None:
@@ -343,7 +343,7 @@ class Running:
         await self.task
 
     async def kill(self) -> None:
-        """End it without a drain, as a crash would."""
+        """Stop the sidecar without draining, as a crash would."""
         self.task.cancel()
         await asyncio.wait([self.task])
 
@@ -352,7 +352,7 @@ class Running:
 async def sidecar(
     router: FakeRouter, tmp_path: Path
 ) -> AsyncIterator[Callable[..., Awaitable[Running]]]:
-    """Start sidecars: ``await sidecar("a", port_of_service)``."""
+    """Yield a function that starts sidecars: `await sidecar("a", port_of_service)`."""
     running: list[Running] = []
 
     async def start(name: str, first: int, last: int | None = None, **more: str) -> Running:
@@ -367,7 +367,8 @@ async def sidecar(
                 "HEARTBEAT_INTERVAL_SECS": "0.2",
                 "CONVEYOR_DATA_DIR": str(tmp_path / name),
                 "CONVEYOR_DISCOVERY__INTERVAL_MS": "100",
-                # All processes of a test share one event loop: busy is not gone.
+                # The test's components share one event loop, so a slow probe must not count as a
+                # failure.
                 "CONVEYOR_DISCOVERY__PROBE_TIMEOUT_MS": "10000",
                 "CONVEYOR_DATA_PLANE__RESUME_TIMEOUT_MS": "1000",
                 "CONVEYOR_DATA_PLANE__DRAIN_TIMEOUT_MS": "5000",

@@ -1,4 +1,4 @@
-"""What the leader writes next: in good days and in bad ones, and whoever leads."""
+"""The leader's next assignment change, with and without failures and leader changes."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ ACTIVE, DRAINING, JOINING = NodeState.ACTIVE, NodeState.DRAINING, NodeState.JOIN
 
 
 def moved(before: Mapping[int, NodeId], after: Mapping[int, NodeId]) -> dict[int, NodeId]:
-    """Return the vnodes whose owner changes, and who had them."""
+    """Return the previous owner of each vnode that moves."""
     return {vnode: before[vnode] for vnode in after if after[vnode] != before[vnode]}
 
 
 class World:
-    """An assignment, its members, and a leader that looks once a second."""
+    """An assignment, its members, and a leader that polls once a second."""
 
     def __init__(self, nodes: int, vnodes: int = 24) -> None:
         self.now = 1_000.0
@@ -48,7 +48,7 @@ class World:
         return step
 
     def run(self, seconds: int) -> list[AssignmentSnapshot]:
-        """Return what was written in the next seconds."""
+        """Run for some seconds, and return the snapshots that were written."""
         self.written = []
         for _ in range(seconds):
             self.look()
@@ -92,7 +92,7 @@ def test_a_newcomer_gets_its_share_in_two_steps() -> None:
 
 
 def test_a_newcomer_in_an_uneven_moment_still_gets_its_share() -> None:
-    """Two join shortly after one another; one rebalance must not swallow the other."""
+    """If two nodes join in quick succession, both get their share."""
     for pause in range(12):
         world = World(1)
         world.members[NodeId(2)] = ACTIVE
@@ -167,7 +167,7 @@ def test_a_node_that_does_not_pause_has_the_hand_over_cancelled() -> None:
 
 @pytest.mark.parametrize("lost", [1, 4])
 def test_a_crash_ends_a_hand_over_when_it_is_noticed(lost: int) -> None:
-    """One that hands over, or one that is to take; not when some time limit has passed."""
+    """The loss of a donor or a recipient cancels a handover at once, not after a timeout."""
     world = World(3)
     world.members[NodeId(4)] = ACTIVE
     world.deaf = {NodeId(2)}
@@ -183,7 +183,7 @@ def test_a_crash_ends_a_hand_over_when_it_is_noticed(lost: int) -> None:
 
 
 def test_a_successor_finishes_what_a_dead_leader_began() -> None:
-    """Also if what is wanted is what the dead one has published."""
+    """A new leader commits the handover that its predecessor published."""
     world = World(3)
     world.members[NodeId(4)] = ACTIVE
     world.until_draining()
@@ -207,7 +207,7 @@ def test_a_successor_cancels_what_nobody_finishes() -> None:
 
 
 def test_whoever_leads_later_finds_what_is_to_be_done() -> None:
-    """Nobody led when the node came; nothing is waited for that has happened already."""
+    """A new leader rebalances for a node that joined while there was no leader."""
     world = World(3)
     world.members[NodeId(4)] = ACTIVE
     world.now += 10_000
@@ -236,7 +236,7 @@ def test_new_owners_bring_back_their_state_before_more_is_moved() -> None:
 
 
 def test_who_had_the_state_last_is_remembered_until_somebody_has_it() -> None:
-    """The heir dies before it has brought it back: the leaving node still may not go."""
+    """A draining node is not released if its successor dies before restoring the state."""
     world = World(3)
     world.members[NodeId(3)] = DRAINING
     world.until_draining()

@@ -1,4 +1,4 @@
-"""What a filter says of its columns before any row is seen; `scan/` has the rest."""
+"""Static analysis of scan filters. Their evaluation is tested in `scan/`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Nodes over real UDP on loopback, and over a simulated network where hours have to pass."""
+"""Gossip nodes over UDP on loopback, and on a simulated network for long periods."""
 
 from __future__ import annotations
 
@@ -98,7 +98,8 @@ async def test_a_node_that_has_left_can_come_back() -> None:
 @pytest.mark.asyncio
 async def test_members_are_published_only_when_one_has_changed() -> None:
     async with cluster(3) as nodes:
-        await asyncio.gather(*(node.members.changed(1.0) for node in nodes))  # all is quiet
+        # Let the membership settle.
+        await asyncio.gather(*(node.members.changed(1.0) for node in nodes))
         heartbeat = nodes[1].gossip.me.heartbeat
         assert not await nodes[0].members.changed(1.0)
         assert nodes[1].gossip.me.heartbeat > heartbeat + 10
@@ -185,7 +186,7 @@ async def test_foreign_packets_are_counted_and_told_once(caplog: pytest.LogCaptu
 
 
 def simulated(main: Callable[[SimulatedNetwork, random.Random], Coroutine[Any, Any, T]]) -> T:
-    """Run nodes in a network of their own, in simulated time."""
+    """Run a test on a simulated network, in simulated time."""
 
     async def run(chance: random.Random) -> T:
         return await main(SimulatedNetwork(chance), chance)
@@ -206,7 +207,7 @@ def make(
 
 
 def test_a_seed_that_comes_back_elsewhere_is_found_by_its_name() -> None:
-    """Also after everybody has forgotten it."""
+    """A seed with a new address is found by name, even after all nodes have forgotten it."""
 
     async def main(network: SimulatedNetwork, chance: random.Random) -> None:
         network.names["seed:1"] = ("old", 1)
@@ -228,7 +229,7 @@ def test_a_seed_that_comes_back_elsewhere_is_found_by_its_name() -> None:
 
 
 def test_two_halves_that_have_forgotten_each_other_find_together() -> None:
-    """Every node goes on asking the seeds, also if it has company."""
+    """A long partition heals because nodes keep contacting the seeds even if they have peers."""
 
     async def main(network: SimulatedNetwork, chance: random.Random) -> None:
         hosts = ["a", "b", "c", "d"]

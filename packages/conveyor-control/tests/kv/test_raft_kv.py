@@ -1,4 +1,4 @@
-"""Slots in a store: each node's own, the newest value, and only of those who live."""
+"""Slots in a store: each node writes its own, and readers see live nodes' latest values."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Slots that are kept up to date in the background, whatever their store says."""
+"""Slots are written in the background, despite store errors."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from conveyor_control.members import NodeId
 
 
 class RefusingKv(InMemoryKv):
-    """Raises these errors, one at each write, before it works."""
+    """A store that raises the given errors, one for each write, and then works."""
 
     def __init__(self, *errors: Exception) -> None:
         super().__init__(NodeId(1))

@@ -1,4 +1,4 @@
-"""Along a register the tokens never fall, on any backend."""
+"""The tokens of a fenced register never decrease, on any backend."""
 
 from __future__ import annotations
 

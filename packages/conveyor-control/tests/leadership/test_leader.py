@@ -1,4 +1,4 @@
-"""Who should lead when nothing else decides."""
+"""The default choice of a leader."""
 
 from __future__ import annotations
 

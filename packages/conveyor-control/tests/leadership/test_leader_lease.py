@@ -1,4 +1,4 @@
-"""The row of leases, on every backend: one holder, and tokens that rise with each new one."""
+"""Leases on every backend: there is one holder, and each new holder has a higher token."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
 
 
 def facts(outcome: Acquired | Held) -> tuple[type, int, int, int, int]:
-    """Return what happened: kind, seq, token, owner, expiry."""
+    """Return an outcome's type, sequence number, token, owner and expiry."""
     lease = outcome.lease
     return type(outcome), lease.seq, lease.token, lease.owner, lease.expires_at_ms
 
@@ -53,7 +53,7 @@ async def test_of_many_that_see_the_same_expired_lease_one_has_it(store: FaultyS
 
 
 async def test_a_node_that_was_started_anew_has_a_greater_token(store: FaultyStore) -> None:
-    """And whatever is left of its earlier life does not get the lease back by its name."""
+    """A restarted node gets a higher token, and its old process cannot reclaim the lease."""
     before, after = (LeaderLeaseStore(store, 1_000) for _ in range(2))
     old = await before.try_acquire(ONE, 0)
     new = await after.try_acquire(ONE, 100)
@@ -74,7 +74,10 @@ async def test_a_lease_that_is_given_back_is_free_at_once(store: FaultyStore) ->
 async def test_a_lease_is_given_back_though_its_last_renewal_has_no_answer(
     store: FaultyStore,
 ) -> None:
-    """https://github.com/kubernetes/kubernetes/pull/95939: there the others had to wait."""
+    """A lease can be released after a renewal whose response was lost.
+
+    See https://github.com/kubernetes/kubernetes/pull/95939, where candidates had to wait.
+    """
     one = LeaderLeaseStore(store, 1_000)
     lease = (await one.try_acquire(ONE, 0)).lease
     store.answers_lost = 9

@@ -1,6 +1,6 @@
-"""Having a leader for hours, in simulated time: who leads, who stops on time, who follows when.
+"""Leader election over hours of simulated time: acquiring, expiry and succession.
 
-Some of the tests are bugs that other libraries had; their reports are linked.
+Some tests reproduce bugs of other libraries, and link to their reports.
 """
 
 from __future__ import annotations
@@ -31,14 +31,14 @@ GAP = CONFIG.renew_interval + CONFIG.ttl * (1 + CONFIG.clock_error) + 0.1
 
 
 class SilentStore(FaultyStore):
-    """Tells nobody of changes, as buckets and directories."""
+    """A store without change notifications, like a bucket or a directory."""
 
     def watch(self, prefix: str) -> None:
         return
 
 
 class Process:
-    """One that wants to lead, and reaches the store through faults of its own."""
+    """A candidate that reaches the shared store through its own fault injector."""
 
     def __init__(self, shared: ControlStore, node: int, *, skew_ms: int = 0) -> None:
         self.store = SilentStore(shared)
@@ -54,7 +54,7 @@ class Process:
         return self.manager.is_leader()
 
     def kill(self) -> None:
-        """End it without a word; what it believed counts no more."""
+        """Stop the process without releasing its lease."""
         self.task.cancel()
 
 
@@ -72,7 +72,7 @@ def simulated(test: Callable[[], Awaitable[None]]) -> Callable[[], None]:
 
 
 async def start(count: int, **settings: int) -> tuple[MemoryStore, list[Process]]:
-    """Start processes with the ids 5, 6, ...; the first one leads."""
+    """Start processes with the IDs 5, 6, ...; the first becomes the leader."""
     shared = MemoryStore()
     processes = [Process(shared, 5, **settings)]
     await asyncio.sleep(0.1)
@@ -87,7 +87,7 @@ def leaders(processes: Sequence[Process]) -> list[Process]:
 
 
 async def next_leader(processes: Sequence[Process], within: float) -> Process:
-    """Return who leads next; there are never two."""
+    """Wait for the next leader, and check that there is only one."""
     async with asyncio.timeout(within):
         while not leaders(processes):
             await asyncio.sleep(0.01)
@@ -107,7 +107,7 @@ async def test_when_the_leader_dies_another_follows_within_one_lease() -> None:
 
 @simulated
 async def test_a_leader_that_renews_keeps_the_lease_whoever_else_comes() -> None:
-    """No smaller id takes it away, and no clock that is wrong by hours."""
+    """Neither a lower ID nor a clock that is hours off takes the lease from its holder."""
     shared, processes = await start(2)
     processes += [Process(shared, 1), Process(shared, 2, skew_ms=3_600_000 * 9)]
     for _ in range(1_000):
@@ -146,7 +146,7 @@ async def test_a_holder_whose_store_fails_stands_down_and_another_leads() -> Non
 
 @simulated
 async def test_of_two_halves_that_one_leads_which_reaches_the_store() -> None:
-    """Four in halves, and a leader with one of five: there are never two, also afterwards."""
+    """In a partition, the side that reaches the store leads, and there is never a second leader."""
     for count in (4, 5):
         shared, processes = await start(count)
         cut_off, others = processes[:2], processes[2:]
@@ -171,7 +171,10 @@ async def test_of_two_halves_that_one_leads_which_reaches_the_store() -> None:
 
 @simulated
 async def test_a_holder_whose_store_hangs_stands_down_on_time() -> None:
-    """https://github.com/IBM/etcd-java/issues/49: there it was never told."""
+    """A leader whose store hangs steps down when its lease expires.
+
+    See https://github.com/IBM/etcd-java/issues/49, where the holder was never notified.
+    """
     _, (first, second) = await start(2)
 
     async def hang(_: str, __: str) -> None:
@@ -196,7 +199,7 @@ async def test_the_time_of_a_lease_begins_before_it_is_asked_for() -> None:
 
     first.store.before = slow
     await asked.wait()
-    first.store.writes_fail = True  # from the next call on
+    first.store.writes_fail = True  # This applies from the next call.
     await asyncio.sleep(CONFIG.ttl * (1 - CONFIG.clock_error) - 0.1)
     assert first.leads
     await asyncio.sleep(0.2)
@@ -215,7 +218,10 @@ async def test_a_holder_whose_wall_clock_is_set_back_leads_no_longer_for_it() ->
 
 @simulated
 async def test_a_renewal_whose_answer_is_lost_costs_nothing() -> None:
-    """https://github.com/cirello-io/dynamolock/issues/280: there the lock was lost to nobody."""
+    """A lost renewal response does not cost the leader its lease.
+
+    See https://github.com/cirello-io/dynamolock/issues/280, where the lock was lost.
+    """
     _, processes = await start(2)
     for lost in (1, 2, 3, 4, 5):
         processes[0].store.answers_lost = lost
@@ -227,7 +233,10 @@ async def test_a_renewal_whose_answer_is_lost_costs_nothing() -> None:
 
 @simulated
 async def test_who_lost_the_lease_while_it_failed_to_renew_does_not_believe_in_it() -> None:
-    """https://github.com/kubernetes/kubernetes/issues/23731: there the old one went on for ever."""
+    """A leader that was replaced while its renewals failed does not resume leading.
+
+    See https://github.com/kubernetes/kubernetes/issues/23731, where the old leader continued.
+    """
     _, (first, second) = await start(2)
     first.store.writes_fail = True
     await next_leader([second], within=GAP)
@@ -261,7 +270,10 @@ async def test_who_hands_over_does_not_take_the_lease_back_before_others_have_lo
 
 @simulated
 async def test_a_renewal_under_way_does_not_undo_a_hand_over() -> None:
-    """https://github.com/tristanls/dynamodb-lock-client/issues/1: there it went on for ever."""
+    """A renewal in flight does not undo a release.
+
+    See https://github.com/tristanls/dynamodb-lock-client/issues/1, where renewals never stopped.
+    """
     _, (first, second) = await start(2)
 
     async def slow(_: str, __: str) -> None:
@@ -278,7 +290,10 @@ async def test_a_renewal_under_way_does_not_undo_a_hand_over() -> None:
 
 @simulated
 async def test_who_has_handed_over_leads_again_if_nobody_else_wants_to() -> None:
-    """https://github.com/fabric8io/kubernetes-client/issues/6020: there it never did."""
+    """A process that released the lease reacquires it if there is no other candidate.
+
+    See https://github.com/fabric8io/kubernetes-client/issues/6020, where it never did.
+    """
     _, (first,) = await start(1)
     await first.manager.release()
     assert await next_leader([first], within=CONFIG.ttl + CONFIG.renew_interval + 0.1) is first
@@ -297,7 +312,10 @@ async def test_a_hand_over_that_the_store_refuses_says_so_and_ends_the_leadershi
 
 @simulated
 async def test_a_candidate_whose_store_was_away_for_long_still_follows() -> None:
-    """https://github.com/etcd-io/etcd/pull/22387: there it waited for ever."""
+    """A candidate can still take over after a long store outage.
+
+    See https://github.com/etcd-io/etcd/pull/22387, where it waited forever.
+    """
     _, (first, second) = await start(2)
     second.store.reads_fail = second.store.lists_fail = True
     await asyncio.sleep(2_000)
@@ -342,7 +360,7 @@ def test_a_second_process_with_the_same_id_waits_and_warns(caplog) -> None:
 
 @simulated
 async def test_deleting_the_leases_never_gives_a_second_leader() -> None:
-    """Neither among the running processes, nor with one that starts right afterwards."""
+    """Deleting the leases makes neither a running nor a new process a second leader."""
     shared, processes = await start(2)
     for turn in range(10):
         await shared.delete(await shared.list("control/"))
@@ -414,7 +432,7 @@ async def test_running_processes_survive_the_deletion_of_the_whole_store() -> No
 
 @simulated
 async def test_a_newcomer_to_an_emptied_store_stands_down_within_two_renewals() -> None:
-    """It cannot tell the store from a new one, so this overlap cannot be prevented."""
+    """A newcomer cannot tell an emptied store from a new one, so a brief overlap is unavoidable."""
     shared, (first,) = await start(1)
     await shared.delete(await shared.list(""))
     second = Process(shared, 6)
@@ -424,7 +442,7 @@ async def test_a_newcomer_to_an_emptied_store_stands_down_within_two_renewals() 
 
 @simulated
 async def test_a_leader_whose_token_was_superseded_acquires_a_new_one() -> None:
-    """Otherwise it would keep renewing a token that every register rejects."""
+    """A leader gives up a superseded token, because every register would reject it."""
     shared, (first,) = await start(1)
     await IssuedTokens(shared).claim(2, "a process that led briefly")
     await asyncio.sleep(CONFIG.renew_interval + 0.1)
@@ -490,7 +508,7 @@ async def test_who_shuts_down_leads_no_longer_and_its_lease_can_be_given_back() 
 
 @simulated
 async def test_a_foreign_object_stops_nobody_s_loop() -> None:
-    """It is counted and told; when somebody has moved it away, all goes on."""
+    """An unreadable object is counted, and the election resumes after it is removed."""
     shared, (first, second) = await start(2)
     key = "control/leader-lease/v0000000000009999.json"
     await shared.create(key, b"\x89PNG")
@@ -526,6 +544,6 @@ async def test_a_rhythm_that_cannot_work_is_refused() -> None:
 @pytest.mark.asyncio
 @pytest.mark.parametrize("node", [0, -1, 2**64])
 async def test_an_id_that_nobody_can_have_is_refused_at_once(node: int) -> None:
-    """A lease could not name it, so the process would wait in vain to lead."""
+    """An ID that a lease cannot hold is rejected, because that process could never lead."""
     with pytest.raises(ValueError, match="from 1 to"):
         LeaderLeaseManager(LeaderLeaseStore(MemoryStore(), 5_000), NodeId(node))

@@ -1,4 +1,4 @@
-"""The bugs planted into the control plane: all can be planted, and a few are hunted here."""
+"""Every control-plane mutant applies, and a few are checked to be caught."""
 
 from pathlib import Path
 
@@ -14,7 +14,7 @@ QUICK = {"a slow writer believes in its success": 40}
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
 def test_every_patch_matches_exactly_once(bug: PlantedBug) -> None:
-    """In the package as it is, and the tests that are to find it are there."""
+    """Every mutant applies to the current source, and the tests that it names exist."""
     assert bug.new in patch(bug)
     for path in bug.tests:
         assert (TESTS / path).exists()
@@ -23,7 +23,7 @@ def test_every_patch_matches_exactly_once(bug: PlantedBug) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("name", QUICK)
 def test_the_simulator_finds_the_planted_bug(name: str) -> None:
-    """`nox -s mutants -- control` hunts all of them."""
+    """The simulator catches a sample mutant; `nox -s mutants -- control` runs all of them."""
     (bug,) = select(BUGS, [name])
     find = hunt(bug, seeds=QUICK[name], tests=TESTS)
     assert find is not None

@@ -1,4 +1,4 @@
-"""What tests of scans share."""
+"""Fixtures for the scan tests."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 
 @pytest.fixture
 def no_threads_left() -> Callable[[], Awaitable[None]]:
-    """Wait until no connection for rows has its thread any more; five seconds at most."""
+    """Return a function that waits up to five seconds for all scan threads to exit."""
 
     async def wait() -> None:
         async with asyncio.timeout(5):

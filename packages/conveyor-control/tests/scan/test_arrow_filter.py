@@ -1,4 +1,4 @@
-"""A filter means what it means in SQL, for every type of column, or says what is wrong with it."""
+"""Filters follow SQL semantics for every column type, or fail with a clear error."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ ROWS = pa.record_batch(
 
 
 def places(text: str) -> list[int]:
-    """Return which rows are left."""
+    """Return the indexes of the rows that pass a filter."""
     numbered = ROWS.append_column("row", pa.array(range(5)))
     return ArrowFilter(text, numbered.schema).apply(numbered).column("row").to_pylist()
 
@@ -146,7 +146,7 @@ CELLS = st.one_of(st.none(), st.integers(-3, 3))
 @settings(max_examples=120, deadline=None, derandomize=True)
 @given(FILTERS, st.lists(st.tuples(CELLS, CELLS), max_size=8))
 def test_it_leaves_the_rows_that_a_database_leaves(text: str, rows: list[tuple[Any, Any]]) -> None:
-    """Missing values, lists and negations included."""
+    """A filter selects the same rows as SQLite, including with NULL, `IN` and `NOT`."""
     with sqlite3.connect(":memory:") as database:
         database.execute("CREATE TABLE t (a INTEGER, b INTEGER)")
         database.executemany("INSERT INTO t VALUES (?, ?)", rows)

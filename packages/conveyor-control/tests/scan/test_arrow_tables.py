@@ -1,4 +1,4 @@
-"""Tables are read in steps that a message can carry."""
+"""Tables are read in batches that fit in a message."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One table of many nodes: every row once, or an error that names who is missing."""
+"""A cluster scan returns every row once, or an error that names the missing nodes."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ ROWS_OF_A_PART = 50
 
 
 class Cluster:
-    """Nodes that own parts of a table by an assignment, of which each learns in its own time."""
+    """Nodes that own parts of a table, and learn of new assignments at different times."""
 
     def __init__(self) -> None:
         self.kv = InMemoryKv(NodeId(99))
@@ -52,13 +52,13 @@ class Cluster:
         self.servers[node], self.known[node] = server, 0
 
     def table(self, node: NodeId) -> pa.Table:
-        """The rows of a node, as far as it knows."""
+        """Return a node's rows under the assignment that it knows."""
         parts = [p for p, owner in enumerate(self.assignments[self.known[node]]) if owner == node]
         rows = [(part, row) for part in parts for row in range(ROWS_OF_A_PART)]
         return pa.table({"part": [p for p, _ in rows], "row": [r for _, r in rows]}, _SCHEMA)
 
     async def rotate(self, chance: Random) -> None:
-        """Give parts to other nodes; each learns of it a little later."""
+        """Reassign parts, and inform each node after a random delay."""
         moved = [chance.choice([owner, *self.servers]) for owner in self.assignments[-1]]
         self.assignments.append(moved)
         for node in chance.sample(list(self.servers), len(self.servers)):
@@ -117,7 +117,7 @@ async def test_filter_and_limit_are_those_of_the_whole(cluster: Cluster) -> None
 
 
 async def test_a_node_that_is_away_is_an_error_or_a_label(cluster: Cluster) -> None:
-    """Without an address as well as without a process."""
+    """A stopped or unaddressed node fails a scan, or is listed as missing in a partial one."""
     away = NodeId(2)
     await cluster.servers[away].stop(None)
     for reason in ("node 2 at 127.0.0.1:", "node 2 has published no address"):

@@ -1,4 +1,4 @@
-"""A connection for rows ends with its meeting, whatever happens to who ends it."""
+"""Closing a meeting closes its row connection, even if the closing task is cancelled."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ async def test_a_meeting_ended_by_a_task_that_is_cancelled_leaves_no_connection(
             try:
                 await asyncio.sleep(0 if come_about else 60)
             except asyncio.CancelledError:
-                await asyncio.sleep(0)  # there is one at the last moment
+                await asyncio.sleep(0)  # The connection arrives at the last moment.
             return RowConnection(connected, 1.0)
 
         meeting = Meeting(coming())

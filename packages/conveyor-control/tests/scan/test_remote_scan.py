@@ -1,4 +1,4 @@
-"""Nodes that read each other's tables over real connections."""
+"""Remote scans between nodes over real connections."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ ROWS = pa.table({"n": range(8_292), "s": [f"row {number}" for number in range(8_
 
 
 class Node:
-    """A node that is read, and what its reader needs."""
+    """A node that serves scans, with the client state needed to read from it."""
 
     def __init__(self, tls: ClusterTls | None = None, reader: ClusterTls | None = None) -> None:
         self.slot = QueryHandlerSlot(
@@ -109,7 +109,7 @@ async def test_without_columns_rows_are_counted(node: Node) -> None:
 
 
 class Small:
-    """A handler that answers whole, and may not know filters."""
+    """A handler that returns a whole table, and optionally rejects filters."""
 
     def __init__(self, *, filters: bool = True) -> None:
         self.filters = filters
@@ -173,7 +173,7 @@ async def test_a_node_without_an_address_is_told_apart(node: Node) -> None:
 
 
 class Endless:
-    """A handler that gives batches for ever, or waits after some; it tells how many it gave."""
+    """A handler that yields and counts batches forever, or stalls after `stops_after`."""
 
     def __init__(self, stops_after: int | None = None, rows: int = 131_072) -> None:
         self.batch = pa.record_batch({"n": pa.array(range(rows), pa.int64())})
@@ -195,7 +195,7 @@ class Endless:
 
 
 async def test_a_silent_node_costs_the_idle_limit(node: Node) -> None:
-    """And the next scan connects anew."""
+    """A scan of a silent node fails after the idle timeout, and the handler is closed."""
     node.slot.handler = handler = Endless(stops_after=1, rows=10)
     stream = await node.scan(idle_seconds=2)
     assert (await anext(stream)).num_rows == 10
@@ -210,7 +210,7 @@ async def test_a_silent_node_costs_the_idle_limit(node: Node) -> None:
 async def test_after_a_silence_the_next_scan_connects_anew(
     node: Node, swallowing_proxy: SwallowingProxy
 ) -> None:
-    """It does not wait for answers on a connection that swallows packets."""
+    """After an idle timeout, the next scan does not reuse the connection that drops packets."""
     address = await node.kv.read_from(NODE, ADDRESS_KEY)
     node.kv.seed(NODE, ADDRESS_KEY, await swallowing_proxy.lead_to(str(address)))
     table = ROWS.to_reader(max_chunksize=1_000)
@@ -234,7 +234,7 @@ async def test_who_reads_slowly_is_not_overrun_and_not_given_up(node: Node) -> N
         while before != handler.given:
             before = handler.given
             await asyncio.sleep(0.1)
-        assert handler.given < 32  # of one megabyte each: what connections and queues take
+        assert handler.given < 32  # Connections and queues buffer this many 1 MB batches.
         await asyncio.sleep(2)
         assert (await anext(stream)).num_rows == 131_072
 
@@ -270,7 +270,7 @@ async def test_a_reader_that_takes_nothing_is_given_up() -> None:
 
 
 async def test_values_arrive_as_they_are(node: Node) -> None:
-    """A row of many megabytes, dictionaries that change on the way, views, nested columns."""
+    """Large rows, changing dictionaries, views and nested columns arrive unchanged."""
     large = pa.table({"b": [b"x" * 10_000_000, b"", None]})
     changing = [
         pa.array(words).dictionary_encode() for words in (["a"], ["b", "a", "c"], ["d", "a"])
@@ -296,12 +296,12 @@ async def test_values_arrive_as_they_are(node: Node) -> None:
 # ---------------------------------------------------------------------- many rows
 
 MANY = pa.table({"n": range(4_000_000)})
-"""So many that they get a connection of their own."""
+"""A table large enough to be sent over a separate row connection."""
 
 
 @pytest.fixture
 def meetings(monkeypatch: pytest.MonkeyPatch) -> list[Meeting]:
-    """What came of the offers that readers took."""
+    """Return the meetings that result from the offers that readers accept."""
     taken: list[Meeting] = []
 
     def take(*offered: Any) -> Meeting:
@@ -313,7 +313,7 @@ def meetings(monkeypatch: pytest.MonkeyPatch) -> list[Meeting]:
 
 
 async def until_moved(stream: RemoteBatchStream, meetings: list[Meeting]) -> None:
-    """Read until rows come on their own connection, and none of the call is left."""
+    """Read until the batches come from the row connection instead of the gRPC call."""
     async with asyncio.timeout(10):
         while not (meetings and meetings[0].done):
             await anext(stream)
@@ -361,7 +361,7 @@ async def test_a_reader_of_an_earlier_release_gets_all_rows_by_the_call(node: No
 
 
 class Speaker:
-    """A node that says what a test wants, by the call and on the connection for rows."""
+    """A node whose messages, on the call and on the row connection, the test scripts."""
 
     def __init__(self, says: Callable[[Any], Awaitable[None]]) -> None:
         self.says = says
@@ -373,9 +373,9 @@ class Speaker:
 
 
 async def moved(context: Any, *messages: bytes) -> None:
-    """Have the reader come to a connection, and send messages on it that are no rows."""
+    """Move the reader to a row connection, and send it the given raw messages."""
     offer, meeting = offer_rows(context.peer(), NodeId(1), None)
-    async with aclosing(meeting):  # the reader may have gone before all is said
+    async with aclosing(meeting):  # The reader may disconnect before all messages are sent.
         await context.write(wire.ScanPiece(offer=offer))
         connection = await meeting.connection()
         await context.write(wire.ScanPiece(moved=wire.RowsMoved()))
@@ -384,7 +384,7 @@ async def moved(context: Any, *messages: bytes) -> None:
 
 
 async def said_by(says: Callable[[Any], Awaitable[None]]) -> str:
-    """Read from a node that says something, and return the error."""
+    """Scan a scripted node, and return the error message."""
     server = grpc.aio.server()
     server.add_generic_rpc_handlers((scan_method(Speaker(says).scan),))
     kv, pool = InMemoryKv(NodeId(1)), PeerChannels()
@@ -408,7 +408,7 @@ async def test_a_node_that_sends_no_rows_is_named() -> None:
 
 
 async def test_a_node_that_leaves_out_rows_is_found_out() -> None:
-    """Though it ends the connection as after the last of them."""
+    """Missing rows are detected even if the node closes the connection normally."""
 
     async def ends_early(context: Any) -> None:
         await moved(context)
@@ -436,7 +436,7 @@ async def test_an_offer_that_leads_nowhere_costs_nothing() -> None:
 
 @pytest.mark.processes
 async def test_a_process_that_is_killed_in_the_middle_is_an_error(node: Node) -> None:
-    """Its connections end, and nobody says why."""
+    """A scan fails if the serving process is killed and its connections simply close."""
     dying = await asyncio.create_subprocess_exec(
         sys.executable, "-c", DYING, stdout=asyncio.subprocess.PIPE
     )
@@ -512,9 +512,7 @@ async def test_who_reads_many_rows_slowly_is_not_overrun(
         while before != handler.given:
             before = handler.given
             await asyncio.sleep(0.2)
-        assert (
-            handler.given - taken < 16
-        )  # of four megabytes each: what the connection has room for
+        assert handler.given - taken < 16  # The connection buffers this many 4 MB batches.
         await asyncio.sleep(1)
         for _ in range(32):
             await anext(stream)
@@ -551,7 +549,7 @@ async def test_a_node_that_is_silent_in_many_rows_costs_the_idle_limit(
 
 
 async def test_a_scan_needs_the_certificate_of_a_node(meetings: list[Meeting]) -> None:
-    """In the clear, from another authority, or at another node than the wanted one: nothing."""
+    """A scan fails in plaintext, with another CA, or if the wrong node responds."""
     authority, foreign = Authority(), Authority("foreign")
 
     def identity(node_id: int, by: Authority = authority) -> ClusterTls:

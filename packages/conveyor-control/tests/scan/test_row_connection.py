@@ -1,4 +1,4 @@
-"""Connections for rows, with the peers that one may have: good, silent, lying and dead ones."""
+"""Row connections with well-behaved, silent, misbehaving and dead peers."""
 
 from __future__ import annotations
 
@@ -36,13 +36,13 @@ def identity(node: int, authority: Authority = AUTHORITY) -> ClusterTls:
 
 
 def digest(message: bytes | memoryview) -> str:
-    """Return what stands for a message that is too long to be shown when it is another one."""
+    """Return a hash of a message, to keep failed assertions short."""
     return sha256(message).hexdigest()
 
 
 @pytest_asyncio.fixture
 async def pair() -> AsyncIterator[Pair]:
-    """One end of a connection, and the bare socket at the other."""
+    """Yield one end of a row connection, and the raw socket at the other end."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         connected = socket.create_connection(listener.getsockname())
         peer, _ = listener.accept()
@@ -115,7 +115,7 @@ async def test_who_is_cancelled_ends_the_connection_and_its_thread(
     await no_threads_left()
 
 
-# ---------------------------------------------------------------------- who comes to an offer
+# accepting connections
 
 
 async def came(meeting: Meeting, within: float = 5.0) -> bool:
@@ -128,7 +128,7 @@ async def came(meeting: Meeting, within: float = 5.0) -> bool:
 
 
 async def bare(offer: wire.RowsOffer, said: bytes) -> bytes:
-    """Say something at an offered port, and return the answer until the connection is closed."""
+    """Send bytes to an offered port, and return everything received until it closes."""
     reader, writer = await asyncio.open_connection("127.0.0.1", offer.port)
     writer.write(said)
     try:
@@ -151,7 +151,8 @@ async def test_only_the_ticket_is_let_in_and_strangers_hinder_nobody(
     there = take_offer(offer, f"127.0.0.1:{offer.port}", NODE, None, 5)
     assert await came(there)
     assert await came(meeting)
-    with pytest.raises((ConnectionRefusedError, ConnectionResetError)):  # it was for one
+    # An offer admits only one connection.
+    with pytest.raises((ConnectionRefusedError, ConnectionResetError)):
         await bare(offer, offer.ticket)
     await there.aclose()
     await meeting.aclose()

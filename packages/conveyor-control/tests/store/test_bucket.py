@@ -1,4 +1,4 @@
-"""A bucket on bad days: what the caller is told is never more than what is known."""
+"""A failing bucket: the store never reports more than it knows."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ Answer = Callable[[bytes, asyncio.StreamWriter], Awaitable[None]]
 
 @asynccontextmanager
 async def server(answer: Answer, timeout: float = 5.0) -> AsyncIterator[BucketStore]:
-    """A store whose server answers each request so, on a loopback port."""
+    """Yield a store whose loopback server responds to each request with `answer`."""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
@@ -98,7 +98,7 @@ async def test_nobody_listens() -> None:
 
 
 async def test_a_conflict_without_an_object_is_tried_again_later() -> None:
-    """S3 answers 409 while a delete or another put of the key is under way."""
+    """S3 responds with 409 while a delete or another put of the key is in progress."""
 
     async def answer(request: bytes, writer: asyncio.StreamWriter) -> None:
         line = "409 Conflict" if request.startswith(b"PUT") else "404 Not Found"
@@ -110,7 +110,7 @@ async def test_a_conflict_without_an_object_is_tried_again_later() -> None:
 
 
 async def test_a_server_that_ignores_conditions_is_refused() -> None:
-    """Two processes would both be told that they lead."""
+    """A server that ignores conditional puts is rejected, because it would allow two leaders."""
     async with server(status('200 OK\r\netag: "1"')) as store:
         with pytest.raises(StoreUnavailable, match="If-None-Match"):
             await store.create("a/b", b"")
@@ -127,14 +127,17 @@ async def test_a_bucket_that_does_not_exist_is_no_empty_one(s3_endpoint: str) ->
 
 
 async def test_a_store_that_repeats_puts_unseen_is_refused() -> None:
-    """It would find its own object, and report that somebody else has written it."""
+    """A client that retries puts is rejected, because it would see its own object as a conflict."""
     with pytest.raises(ValueError, match="max_retries"):
         BucketStore(obstore.store.S3Store("control", config={"skip_signature": True}))
 
 
 @pytest.mark.processes
 async def test_a_process_may_end_right_after_a_call() -> None:
-    """https://github.com/PyO3/pyo3-async-runtimes/issues/40: every sixth was aborted."""
+    """A process exits cleanly right after a store call.
+
+    See https://github.com/PyO3/pyo3-async-runtimes/issues/40, which aborted one process in six.
+    """
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
         program = f"""

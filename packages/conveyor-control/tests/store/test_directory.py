@@ -1,4 +1,4 @@
-"""A directory between processes, some of which are killed."""
+"""A directory store shared by processes, some of which are killed."""
 
 from __future__ import annotations
 
@@ -111,13 +111,14 @@ async def test_a_disk_that_hangs_is_not_waited_for(tmp_path: Path) -> None:
     store = DirectoryStore(tmp_path, timeout=0.05)
     with pytest.raises(StoreUnavailable, match="did not respond"):
         await store.read("pipe")
-    writer = await asyncio.to_thread((tmp_path / "pipe").open, "wb")  # lets the thread end
+    # This lets the blocked thread exit.
+    writer = await asyncio.to_thread((tmp_path / "pipe").open, "wb")
     writer.close()
 
 
 @pytest.mark.asyncio
 async def test_a_symlink_is_no_object(tmp_path: Path) -> None:
-    """What lies elsewhere is not read, whoever has put the link there."""
+    """The store does not follow a symbolic link to a file outside it."""
     (tmp_path / "key.pem").write_text("private")
     store = DirectoryStore(tmp_path / "store")
     assert await store.create("a/b", b"x")

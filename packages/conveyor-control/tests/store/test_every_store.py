@@ -1,4 +1,4 @@
-"""What `ControlStore` promises, on every backend."""
+"""The guarantees of `ControlStore`, on every backend."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A row of objects: one newest, one winner for each number, however the store behaves."""
+"""Numbered objects have one newest entry and one winner per number, despite store faults."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Row:
         self.store = FaultyStore(MemoryStore())
 
     def look(self) -> NumberedObjects:
-        """Another process that looks at the same row."""
+        """Return a new client of the same objects, as another process would have."""
         return NumberedObjects(self.store, "row", clock=self.clock)
 
     async def grow(self, numbers: int) -> NumberedObjects:
@@ -83,7 +83,7 @@ async def test_ten_thousand_objects_leave_some_hundreds() -> None:
 
 
 async def test_a_writer_that_was_frozen_does_not_take_a_deleted_number() -> None:
-    """Create if absent alone would let it: the number is free again."""
+    """A frozen writer cannot claim a pruned number, although create-if-absent would allow it."""
     row = Row()
     frozen = await row.grow(5)
 

@@ -1,4 +1,4 @@
-"""Objects in a Raft group whose nodes are cut off, replaced and asked on followers."""
+"""A Raft-backed store under partitions and leader changes, and used from followers."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Group:
         self.followers = [node for node in nodes if node is not leader]
 
     def store(self, node: Node, timeout: float = 5.0) -> RaftStore:
-        """Return the store on a node, which finds the leader's."""
+        """Return a node's store, which forwards to the leader's."""
         there = {other.node_id: RaftStore(other, timeout=timeout) for other in self.nodes}
         return RaftStore(node, leader_store=lambda one: there[one.node_id], timeout=timeout)
 
@@ -65,7 +65,7 @@ async def test_a_follower_without_a_way_to_the_leader_says_who_that_is(group: Gr
 
 
 async def test_a_leader_that_was_cut_off_knows_nothing_and_claims_nothing(group: Group) -> None:
-    """What it was told to write may still come, so it does not call it refused."""
+    """A partitioned leader reports a write's outcome as unknown, because it may still commit."""
     old = group.store(group.leader, timeout=0.5)
     await old.create("a", b"before")
     group.network.cut_off(group.leader.address)

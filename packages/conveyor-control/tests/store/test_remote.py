@@ -1,4 +1,4 @@
-"""A store behind other nodes, some of which die, are slow or lose their answers."""
+"""A store accessed through other nodes, which may die, stall or lose responses."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ pytestmark = pytest.mark.asyncio
 
 
 class Nodes:
-    """Two nodes that offer the same objects, each with faults of its own."""
+    """Two nodes that serve the same objects, each with its own faults."""
 
     def __init__(self, tls: ClusterTls | None = None) -> None:
         objects = MemoryStore()
@@ -203,7 +203,8 @@ async def test_who_watches_is_told_also_when_the_node_dies(nodes: Nodes) -> None
         await asyncio.wait_for(event.wait(), 10)
         event.clear()
         await nodes.servers[1].stop(0)
-        await asyncio.wait_for(event.wait(), 10)  # it may have missed a change
+        # The watcher is woken because it may have missed a change.
+        await asyncio.wait_for(event.wait(), 10)
         event.clear()
         await nodes.stores[1].create("a/2", b"")
         await asyncio.wait_for(event.wait(), 10)

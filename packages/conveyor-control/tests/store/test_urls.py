@@ -1,4 +1,4 @@
-"""One text says where the truth is kept, and what is wrong with it is said at once."""
+"""A URL selects the store, and an invalid one is rejected immediately."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def test_a_directory_has_a_path_or_a_url(tmp_path: Path) -> None:
 
 
 def test_a_directory_may_be_below_the_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """No shell has replaced the ~ of a settings file."""
+    """`~` is expanded, because no shell does that for a settings file."""
     monkeypatch.setenv("HOME", str(tmp_path))
     store = open_store("~/backups")
     assert isinstance(store, DirectoryStore)
@@ -31,7 +31,7 @@ def test_a_directory_may_be_below_the_home(tmp_path: Path, monkeypatch: pytest.M
 async def test_a_bucket_is_reached_at_the_endpoint_that_the_url_names(
     s3_endpoint: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also where the environment names another one."""
+    """The endpoint in the URL takes precedence over the one in the environment."""
     monkeypatch.setenv("AWS_ENDPOINT_URL_S3", "http://127.0.0.1:9")
     store = open_store(f"s3://control/some/where?endpoint={s3_endpoint}&region=us-east-1")
     assert await store.create("a/b", b"x")
@@ -41,7 +41,7 @@ async def test_a_bucket_is_reached_at_the_endpoint_that_the_url_names(
 
 
 def test_an_endpoint_without_credentials_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    """So nobody is asked for any."""
+    """A custom endpoint needs explicit credentials, so that no credential provider is queried."""
     monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
     with pytest.raises(ValueError, match="set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"):
         open_store("s3://control?endpoint=http://127.0.0.1:9")

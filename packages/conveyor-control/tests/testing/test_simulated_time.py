@@ -1,4 +1,4 @@
-"""The simulation itself: its time, and what a seed plays."""
+"""The simulation itself: its clock, and the run that a seed produces."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_a_standstill_is_told() -> None:
 
 @pytest.mark.parametrize("scenario", scenario_names())
 def test_a_few_seeds_of_each_scenario_are_clean(scenario: str) -> None:
-    """`nox -s simulate -- control` plays more."""
+    """A few seeds of each scenario pass; `nox -s simulate -- control` runs more."""
     for seed in range(5):
         outcome = play(seed, scenario)
         assert not outcome.problem

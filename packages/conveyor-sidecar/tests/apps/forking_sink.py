@@ -1,9 +1,9 @@
-"""A sink served by grpcio alone that has forked a worker, as a process pool does.
+"""A plain grpcio sink that forks a worker, as a process pool does.
 
-    PORT=24100 python forking_sink.py FOLDER
+    PORT=24100 python forking_sink.py DIRECTORY
 
-It appends each value to FOLDER/out. At the first one it forks a worker, which does nothing and has
-copies of all its sockets; FOLDER/workers has the worker's process id.
+It appends each value to DIRECTORY/out. On the first value it forks an idle worker, which inherits
+all its sockets, and writes the worker's process ID to DIRECTORY/workers.
 """
 
 import os
@@ -25,7 +25,7 @@ workers: list[int] = []
 def fork() -> None:
     child = os.fork()
     if not child:
-        signal.alarm(100)  # whatever becomes of those who should end it
+        signal.alarm(100)  # Exit even if the test fails to clean up.
         while True:
             signal.pause()
     workers.append(child)

@@ -1,8 +1,8 @@
-"""A sink that dies of the record "killer" and writes all others to a file.
+"""A sink that crashes on the record "killer" and writes all others to a file.
 
     PORT=24100 python mortal_sink.py OUT plain|sdk
 
-`plain` is served by grpcio alone, `sdk` by conveyor-sdk.
+`plain` uses only grpcio, and `sdk` uses conveyor-sdk.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""The reducer: tables and hints in any order lead to the right next step."""
+"""`Assignments` takes the right action for tables and heartbeats in any order."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def update(revision: int, *, boot: str = "b1", registered: bool = True, table: b
 
 
 def test_a_newer_table_is_taken_and_an_older_one_is_not() -> None:
-    """Revisions in force never go back, whatever router speaks."""
+    """The applied revision never decreases, whichever router sends a table."""
     known = Assignments("me", "b1")
     (action,) = known.on_update(update(5))
     assert isinstance(action, SwapTable)
@@ -34,7 +34,7 @@ def test_a_newer_table_is_taken_and_an_older_one_is_not() -> None:
 
 
 def test_a_table_for_an_earlier_boot_is_not_ours() -> None:
-    """After a restart, the table of the last life may still come: it is left alone."""
+    """A table for the previous boot, which may arrive after a restart, is ignored."""
     known = Assignments("me", "b2")
     assert known.on_update(update(5, boot="b1")) == []
     assert not known.has_table
@@ -42,7 +42,7 @@ def test_a_table_for_an_earlier_boot_is_not_ours() -> None:
 
 
 def test_unknown_to_the_routers_means_register_unless_the_news_is_old() -> None:
-    """A lagging router that has not seen our registration yet does not cause another one."""
+    """A lagging router that has not seen the registration does not trigger another one."""
     known = Assignments("me", "b1")
     known.on_registered(7)
     assert known.on_update(update(6, registered=False, table=False)) == []
@@ -51,7 +51,7 @@ def test_unknown_to_the_routers_means_register_unless_the_news_is_old() -> None:
 
 
 def test_commands_of_heartbeats() -> None:
-    """Register again, or watch anew from nothing."""
+    """A heartbeat response can request a new registration or a new watch from scratch."""
     known = Assignments("me", "b1")
     response = wire.SidecarHeartbeatResponse(revision=0)
     response.commands.add().re_register.reason = "new leader"
@@ -64,7 +64,7 @@ def test_commands_of_heartbeats() -> None:
 
 
 def test_routers_that_stay_behind_the_table_in_force_were_set_back() -> None:
-    """A new leader may be behind for a moment; what it says after that begins in another past."""
+    """Routers that are briefly behind cause a new watch; if they stay behind, a restart."""
     known = Assignments("me", "b1")
     equal, behind = (wire.SidecarHeartbeatResponse(revision=0) for _ in range(2))
     behind.commands.add().resync.reason = "ahead"
@@ -76,7 +76,7 @@ def test_routers_that_stay_behind_the_table_in_force_were_set_back() -> None:
 
 
 def test_routers_of_another_cluster_are_not_followed() -> None:
-    """They were restored from a backup: whoever comes from before gets no lanes any more."""
+    """A new cluster ID, as after a restore from backup, makes the sidecar restart."""
     known = Assignments("me", "b1")
     known.on_registered(7, "one")
     known.on_registered(9, "two")
@@ -87,7 +87,7 @@ def test_routers_of_another_cluster_are_not_followed() -> None:
 
 
 def test_a_lagging_router_is_left_after_three_heartbeats() -> None:
-    """One heartbeat ahead of the stream is normal; three in a row are not."""
+    """The sidecar switches routers after three heartbeats in a row are ahead of its stream."""
     known = Assignments("me", "b1")
     known.on_update(update(5))
     ahead = wire.SidecarHeartbeatResponse(revision=9)
@@ -101,7 +101,9 @@ def test_a_lagging_router_is_left_after_three_heartbeats() -> None:
 
 
 def test_a_router_that_follows_a_busy_leader_does_not_lag() -> None:
-    """Between two heartbeats it comes to where the leader was, while the leader goes on."""
+    """A router is not lagging if it reaches the leader's previous revision by the next
+    heartbeat.
+    """
     known = Assignments("me", "b1")
     for revision in range(10, 100, 10):
         answer = wire.SidecarHeartbeatResponse(revision=revision)

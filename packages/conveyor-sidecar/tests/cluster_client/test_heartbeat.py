@@ -1,4 +1,4 @@
-"""What a heartbeat says of the engine."""
+"""The engine statistics that a heartbeat reports."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from conveyor_sidecar.core.event_time.watermark import Flow, Watermark
 
 
 def test_a_stage_reports_counters_and_what_is_open() -> None:
-    """Totals since the boot, and the moment: records, bytes, age of the oldest."""
+    """A stage reports totals since boot, and the count, size and age of its open records."""
     statistics = EngineStatistics(
         now_ms=5_000,
         records=50,
@@ -63,7 +63,7 @@ def beat_of(statistics: EngineStatistics) -> list[object]:
 
 
 def test_the_ledger_of_an_edge_comes_with_the_state_of_its_lanes() -> None:
-    """Under the name that the manifest gives it."""
+    """An edge reports its ledger and its lanes under the edge's name in the manifest."""
     lane = {"pipeline": "default/p", "edge": "a>b", "peer": "pod-b", "retained_bytes": 1}
     lanes = [
         LaneStatistics(**lane, producer=0, consumer=0, ready=True, starved=True, retained_frames=1),
@@ -84,7 +84,7 @@ def test_the_ledger_of_an_edge_comes_with_the_state_of_its_lanes() -> None:
 
 
 def test_a_stage_that_does_not_balance_says_so() -> None:
-    """What came in has left in a way that has a name, or is in hand."""
+    """A stage reports a mismatch unless every received record has left or is still held."""
     work = ("default/p", "work")
     counters = StageCounters(received=9, passed=5, filtered=1, rejected=1)
     (balanced,) = beat_of(
@@ -97,7 +97,7 @@ def test_a_stage_that_does_not_balance_says_so() -> None:
 
 
 def test_a_source_names_the_partition_that_holds_its_watermark() -> None:
-    """A stage that is not known to have one says nothing."""
+    """A source reports the partition that holds back its watermark; other stages may have none."""
     place = "default/p", "orders"
     found = StageWatermark(Watermark(1_234_567, Flow.ACTIVE), "p3", 40_000)
     beat = heartbeat_request(

@@ -1,4 +1,4 @@
-"""What a registration says of the services found, and how refusals are reported."""
+"""How discovered services are registered, and how rejections are reported."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ FOUND = FoundProcess(
 
 
 class Client:
-    """Answers registrations as routers do, with the conflicts it is given."""
+    """A fake client that validates registrations as a router does and returns given conflicts."""
 
     def __init__(self, *conflicts: wire.ServiceConflict) -> None:
         self.conflicts = conflicts
@@ -51,7 +51,7 @@ class Client:
 
 
 def test_a_described_process_is_registered_as_it_says() -> None:
-    """All of Describe reaches the routers, under an id that outlives restarts."""
+    """The whole description is registered, under an ID that is stable across restarts."""
     (service,) = local_services("me", FOUND)
     assert service.service_id == "me/50053/store"
     assert service.description.idempotent
@@ -61,7 +61,7 @@ def test_a_described_process_is_registered_as_it_says() -> None:
 
 
 def test_a_process_without_service_info_is_registered_per_kind_for_a_document_to_bind() -> None:
-    """Only the kind and what reflection lists are known."""
+    """A process without `ServiceInfo` is registered with only its kinds and reflected services."""
     names = ("acme.X", "conveyor.service.v1.Sink", "conveyor.service.v1.Source")
     first, second = local_services("me", FoundProcess("127.0.0.1:9", names))
     assert (first.service_id, second.service_id) == ("me/9/source", "me/9/sink")
@@ -73,14 +73,14 @@ def test_a_process_without_service_info_is_registered_per_kind_for_a_document_to
 
 @pytest.mark.parametrize("hears_of_end", [True, False])
 def test_a_transform_hears_of_the_end_only_if_it_says_so(hears_of_end: bool) -> None:
-    """Some services call themselves bounded, whatever they are."""
+    """A transform subscribes to the end of input only explicitly, not by being `bounded`."""
     one = DescribedService(name="t", kind="transform", bounded=True, hears_of_end=hears_of_end)
     (service,) = local_services("me", replace(FOUND, services=(one,)))
     assert service.description.bounded is hears_of_end
 
 
 def test_a_source_and_a_sink_of_one_name_have_ids_of_their_own() -> None:
-    """The SDK serves both from one process, and the routers refuse an id that is given twice."""
+    """A source and a sink with one name get distinct IDs, because routers reject duplicates."""
     both = tuple(DescribedService("orders", kind) for kind in ("source", "sink"))
     found = local_services("me", FoundProcess("127.0.0.1:9", (), both, described=True))
     assert [one.service_id for one in found] == ["me/9/orders.source", "me/9/orders.sink"]
@@ -89,7 +89,7 @@ def test_a_source_and_a_sink_of_one_name_have_ids_of_their_own() -> None:
 
 @pytest.mark.asyncio
 async def test_a_conflict_is_reported_once_per_holder(caplog) -> None:
-    """The first registration wins; the second sidecar says so, and not every five seconds."""
+    """The sidecar that loses a conflict logs it once, not at every registration."""
     conflict = wire.ServiceConflict(service_id="me/50053/store", held_by_sidecar_id="other")
     registrar = Registrar(Client(conflict), SidecarIdentity("me", "b1"))  # type: ignore[arg-type]
     for _ in range(3):
@@ -100,7 +100,7 @@ async def test_a_conflict_is_reported_once_per_holder(caplog) -> None:
 
 @pytest.mark.asyncio
 async def test_a_service_without_room_in_its_namespace_is_named_with_the_reason(caplog) -> None:
-    """Once, and it is offered again later, as one is that another sidecar has."""
+    """A service over its namespace's quota is logged once and offered again later."""
     reason = "services in the namespace shop: 2 of at most 2"
     conflict = wire.ServiceConflict(service_id="me/50053/store", reason=reason)
     registrar = Registrar(Client(conflict), SidecarIdentity("me", "b1"))  # type: ignore[arg-type]
@@ -126,7 +126,7 @@ async def test_a_service_without_room_in_its_namespace_is_named_with_the_reason(
 async def test_a_service_that_cannot_be_recorded_keeps_no_other_out(
     caplog, endpoint: str, odd: dict, reason: str
 ) -> None:
-    """The routers would refuse the whole registration; the reason is said once."""
+    """An invalid service is skipped and logged once, so it cannot fail the whole registration."""
     client = Client()
     registrar = Registrar(client, SidecarIdentity("me", "b1"))  # type: ignore[arg-type]
     service = DescribedService(**{"name": "odd", "kind": "source", **odd})
@@ -140,7 +140,7 @@ async def test_a_service_that_cannot_be_recorded_keeps_no_other_out(
 
 @pytest.mark.asyncio
 async def test_a_withdrawn_service_is_registered_as_unhealthy_until_it_is_restored() -> None:
-    """What turned out not to be implemented is named with its reason."""
+    """A withdrawn service is registered as unhealthy, with the reason, until it is restored."""
     client = Client()
     registrar = Registrar(client, SidecarIdentity("me", "b1"))  # type: ignore[arg-type]
     registrar.withdraw("me/50053/store", "not implemented")

@@ -1,4 +1,4 @@
-"""The conversation with the routers: when it speaks."""
+"""When the sidecar's session sends heartbeats to the routers."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -19,7 +19,7 @@ INTERVAL_S = 60.0
 
 
 class Routers:
-    """They take every registration in the same moment, and note when heartbeats come."""
+    """Fake routers that accept registrations at once and record the times of heartbeats."""
 
     def __init__(self) -> None:
         self.beats_s: list[float] = []
@@ -54,7 +54,7 @@ def session(routers: Any, number: int, **further: Any) -> ClusterSession:
 
 @pytest.mark.asyncio
 async def test_those_who_registered_together_do_not_speak_together() -> None:
-    """Their first heartbeats are spread over the second half of the interval."""
+    """Sidecars that register together delay their first heartbeats to spread the load."""
     routers = Routers()
     sessions = [session(routers, number) for number in range(200)]
     running = [asyncio.create_task(one.run()) for one in sessions]
@@ -71,7 +71,7 @@ async def test_those_who_registered_together_do_not_speak_together() -> None:
 
 @pytest.mark.asyncio
 async def test_wanted_counters_do_not_wait_for_the_interval() -> None:
-    """What came to an end is told at once."""
+    """`heartbeat_soon` sends a heartbeat without waiting for the interval."""
     routers = Routers()
     one = session(routers, 1)
     running = asyncio.create_task(one.run())
@@ -86,7 +86,7 @@ async def test_wanted_counters_do_not_wait_for_the_interval() -> None:
 
 @pytest.mark.asyncio
 async def test_who_shall_register_again_forgets_nobody_who_was_revoked() -> None:
-    """That answer tells of nothing else."""
+    """A request to register again has no revocation list, and does not clear the known one."""
     said: list[list[str]] = []
     routers = Routers()
     one = session(routers, 1, on_revoked=lambda who: said.append([each.identity for each in who]))
@@ -119,7 +119,7 @@ async def test_who_shall_register_again_forgets_nobody_who_was_revoked() -> None
 
 @pytest.mark.asyncio
 async def test_the_end_of_a_drain_is_told_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also by a sidecar without a source, and with no heartbeat while nothing changes."""
+    """A finished drain triggers one extra heartbeat, even on a sidecar without a source."""
     monkeypatch.setattr(module, "_EXTRA_HEARTBEAT_S", (INTERVAL_S, INTERVAL_S))
     routers, held = Routers(), {"default/p", "default/other"}
 

@@ -1,4 +1,4 @@
-"""Vitals go with a heartbeat when the leader has asked, and keep none waiting."""
+"""Vitals are attached to a heartbeat on the leader's request, and never delay it."""
 
 import asyncio
 import threading
@@ -17,7 +17,7 @@ def heartbeat(reporter: VitalsReporter) -> wire.SidecarHeartbeatRequest:
 
 @pytest.mark.asyncio
 async def test_a_disk_that_hangs_keeps_one_thread_and_no_heartbeat() -> None:
-    """When it answers, the newest question is answered, once."""
+    """A hanging disk blocks one thread; afterwards only the newest request is answered."""
     disk, looks = threading.Event(), []
 
     def look() -> wire.Vitals:

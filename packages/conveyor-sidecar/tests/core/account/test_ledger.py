@@ -1,4 +1,4 @@
-"""The accounts of lanes: what agrees, what does not, and what nobody can say."""
+"""Lane accounts: matches, mismatches and records that cannot be verified."""
 
 import pytest
 
@@ -72,7 +72,7 @@ def test_equal_accounts_confirm_what_they_cover() -> None:
 def test_a_difference_is_told_in_counts(
     said: Account, problem: str, missing: int, surplus: int
 ) -> None:
-    """A record that is lost, invented, or exchanged for another one."""
+    """A lost, extra or substituted record is reported with counts."""
     book = book_of(0, 1, 2)
     assert book.compare(said) == problem
     book.settle()
@@ -81,7 +81,7 @@ def test_a_difference_is_told_in_counts(
 
 
 def test_a_lane_that_ends_leaves_what_nobody_confirmed() -> None:
-    """What was kept is returned; what was called done without an account is unproven."""
+    """When a lane ends, retained records count as returned, and unverified ones as unproven."""
     book = book_of(0, 1, 2)
     book.compare(account_of(0))
     book.done(FRAMES[1].on_lane(1, 2, 1))
@@ -91,7 +91,7 @@ def test_a_lane_that_ends_leaves_what_nobody_confirmed() -> None:
 
 
 def test_what_a_slow_edge_gave_up_is_not_returned() -> None:
-    """Unless its consumer had it: then it is confirmed like all others."""
+    """A record that a slow edge abandoned counts as given up, unless the consumer confirms it."""
     book = book_of(0, 1, 2)
     for sequence, frame in ((1, FRAMES[0]), (2, FRAMES[1])):
         book.give_up(frame.on_lane(1, sequence, 1))
@@ -101,7 +101,7 @@ def test_what_a_slow_edge_gave_up_is_not_returned() -> None:
 
 
 def test_a_late_account_proves_what_was_done_before_it() -> None:
-    """DONE may overtake the account that covers it."""
+    """An acknowledgement may arrive before the account that covers it."""
     book = book_of(0)
     book.done(FRAMES[0].on_lane(1, 1, 1))
     assert book.total.unproven == 2
@@ -110,20 +110,20 @@ def test_a_late_account_proves_what_was_done_before_it() -> None:
 
 
 def test_a_lane_within_one_process_confirms_itself() -> None:
-    """The consumer gets the very objects."""
+    """A local lane needs no account, because the consumer gets the same objects."""
     book = book_of(0, 1, local=True)
     assert book.total == EdgeAccount(sent=3, confirmed=3)
 
 
 def test_accounts_are_kept_only_for_what_is_open() -> None:
-    """Memory is bounded by the frames under way, and a hello can name the account before them."""
+    """The ledger's memory is bounded by the frames in flight, plus the account before them."""
     book = book_of(*[0, 1] * 500)
     assert book.before(999) == account_of(*[0, 1] * 499)
     assert len(book._entries) == 3
 
 
 def test_a_consumer_that_received_less_gets_everything_again() -> None:
-    """Its DONE is not believed: the frame comes again on a new lane, and an operator is told."""
+    """After a short account the acknowledgement is ignored, logged, and the frame is resent."""
     bench = Harness(linger_ms=0, refused_lane_ms=200)
     bench.services_up("src")
     mine = SourcePartition("src", 0, "0", term=1)
@@ -158,7 +158,7 @@ def test_a_consumer_that_received_less_gets_everything_again() -> None:
 
 
 def test_a_slow_consumer_says_what_it_has_received() -> None:
-    """A loss is found within a second or so, however long its service takes."""
+    """A consumer sends its account within a second, however slow its service is."""
     bench = Harness()
     bench.table("src>k", {"src": "up", "k": "me"})
     bench.hello("src>k")
@@ -174,7 +174,7 @@ def test_a_slow_consumer_says_what_it_has_received() -> None:
 
 
 def test_a_frame_that_vanished_behind_all_others_is_asked_for() -> None:
-    """Nothing that comes later tells of it; the consumer does, when it is asked after 2 seconds."""
+    """The loss of the last frame is detected by querying the consumer after 2 seconds."""
     bench = Harness(linger_ms=0, refused_lane_ms=200)
     bench.services_up("src")
     mine = SourcePartition("src", 0, "0", term=1)
@@ -200,7 +200,7 @@ def test_a_frame_that_vanished_behind_all_others_is_asked_for() -> None:
 
 
 def test_a_frame_that_vanished_after_its_edge_gave_it_up_is_under_way_no_more() -> None:
-    """A consumer that had it would have said so."""
+    """An abandoned frame that the consumer never confirms stops counting as in flight."""
     bench = Harness(linger_ms=0)
     bench.services_up("src")
     mine = SourcePartition("src", 0, "0", term=1)
@@ -217,7 +217,7 @@ def test_a_frame_that_vanished_after_its_edge_gave_it_up_is_under_way_no_more() 
 
 
 def test_a_lane_goes_on_while_its_consumer_is_asked() -> None:
-    """Once; and what was sent after the question is no part of the answer."""
+    """A lane keeps sending during its one query, whose response covers only earlier frames."""
     bench = Harness(linger_ms=0)
     bench.services_up("src")
     mine = SourcePartition("src", 0, "0", term=1)
@@ -239,7 +239,7 @@ def test_a_lane_goes_on_while_its_consumer_is_asked() -> None:
 
 @pytest.mark.parametrize("lost", ["DONE", "a grant"])
 def test_a_last_word_that_was_lost_is_asked_for(lost: str) -> None:
-    """All is confirmed, and the consumer believes that it has said everything."""
+    """The producer queries the consumer to recover a lost acknowledgement or credit grant."""
     bench = Harness(linger_ms=0)
     bench.services_up("src")
     mine = SourcePartition("src", 0, "0", term=1)
@@ -273,7 +273,7 @@ def test_a_last_word_that_was_lost_is_asked_for(lost: str) -> None:
 
 
 def test_a_consumer_that_is_only_slow_is_not_accused() -> None:
-    """It has the frames, or the link broke meanwhile."""
+    """No loss is reported if the consumer has the frames or the query is outdated."""
     book = book_of(0)
     book.asked = book.last
     assert book.answered(next_wanted=2) == ""

@@ -1,10 +1,10 @@
-"""Which instances are set aside, and when they come back."""
+"""Which instances are ejected as outliers, and when they return."""
 
 from conveyor_sidecar.core.edges.outliers import PROBE_MAX_MS, PROBE_MIN_MS, Outliers
 
 
 def broken(*instances: int, of: int) -> Outliers:
-    """Some of `of` instances fail for all that they get."""
+    """Return a detector for `of` instances, of which the given ones fail every record."""
     seen = Outliers()
     for now_ms in range(0, 100, 10):
         for instance in range(of):
@@ -16,7 +16,7 @@ def broken(*instances: int, of: int) -> Outliers:
 
 
 def test_one_that_fails_alone_is_set_aside_with_its_reason() -> None:
-    """The others go on, and it gets nothing by itself."""
+    """Only the failing instance is ejected, and it gets no regular traffic."""
     seen = broken(1, of=2)
     assert seen.set_aside == {1: "1 is broken"}
     assert seen.may_have(0, (0, 1))
@@ -24,18 +24,18 @@ def test_one_that_fails_alone_is_set_aside_with_its_reason() -> None:
 
 
 def test_what_fails_everywhere_sets_nobody_aside() -> None:
-    """A database that is down is no reason to avoid an instance."""
+    """Failures on all instances, as when a database is down, eject none of them."""
     assert not broken(0, 1, of=2).set_aside
     assert not broken(0, of=1).set_aside
 
 
 def test_no_more_than_half_are_set_aside() -> None:
-    """The rest could not carry the load."""
+    """At most half of the instances are ejected, because the rest could not carry the load."""
     assert len(broken(0, 1, 2, of=5).set_aside) == 2
 
 
 def test_a_few_failures_are_nobody_s_fault() -> None:
-    """A bad record now and then comes to each instance."""
+    """Occasional bad records do not eject an instance."""
     seen = Outliers()
     for now_ms in range(100):
         seen.ended(0, 1, now_ms)
@@ -45,7 +45,7 @@ def test_a_few_failures_are_nobody_s_fault() -> None:
 
 
 def test_one_record_at_a_time_tells_whether_it_works_again() -> None:
-    """More and more rarely while it fails; one that ends brings it back."""
+    """An ejected instance is probed with backoff, and returns after one success."""
     seen = broken(1, of=2)
     now_ms, waits = 90, []
     for _ in range(8):
@@ -63,12 +63,12 @@ def test_one_record_at_a_time_tells_whether_it_works_again() -> None:
 
 
 def test_if_nobody_else_can_be_reached_it_gets_all() -> None:
-    """A bad instance is better than none."""
+    """An ejected instance is used if no other is reachable."""
     assert broken(1, of=2).may_have(1, (1,))
 
 
 def test_another_process_begins_anew() -> None:
-    """What the old one did is not held against it."""
+    """A replacement process does not inherit the old one's failures."""
     seen = broken(1, of=2)
     seen.replaced(1)
     assert seen.may_have(1, (0, 1))

@@ -1,4 +1,4 @@
-"""Ordered records that leave a failing instance: both ends of the lane, step by step."""
+"""Recalling ordered records from a failing instance, at both ends of the lane."""
 
 from dataclasses import replace
 
@@ -28,7 +28,7 @@ BY_KEY = {"order": Order.KEY}
 
 
 def failing(kind=CallFailureKind.ERROR, times: int = 2, *, new_producer: bool = True) -> Harness:
-    """One of two sink instances, which has failed for a1 while a2 and a3 wait."""
+    """Return one of two sink instances, which has failed on a1 while a2 and a3 wait."""
     bench = Harness()
     bench.services_up("k")
     retry = RetryPolicy(attempts=5, backoff_ms=10, jitter=0)
@@ -47,7 +47,7 @@ def failing(kind=CallFailureKind.ERROR, times: int = 2, *, new_producer: bool = 
 
 
 def test_a_failed_record_returns_with_all_that_was_sent_after_it() -> None:
-    """Frames keep coming back until the sequence at which the producer has paused the lane."""
+    """Frames are returned up to the sequence at which the producer paused the lane."""
     bench = failing()
     nacks = bench.said("in").nacks
     assert [(n.sequence, list(n.places), n.attempt, n.reason) for n in nacks] == [
@@ -67,7 +67,7 @@ def test_a_failed_record_returns_with_all_that_was_sent_after_it() -> None:
 
 
 def test_recalled_records_are_not_retried_when_their_lane_ends() -> None:
-    """The producer may have an earlier record of the key, which they would overtake."""
+    """Recalled records are not retried locally, because they could overtake an earlier one."""
     bench = failing()
     bench.hear("in", LaneMessage(ends=[End(1, 2, "over")]))
     assert not bench.got(CallService)
@@ -75,19 +75,19 @@ def test_recalled_records_are_not_retried_when_their_lane_ends() -> None:
 
 
 def test_a_record_stays_after_one_failure_and_with_an_older_producer() -> None:
-    """A producer before 0.3.0 would not keep the order."""
+    """A record is not recalled after one failure, or to a pre-0.3.0 producer that would reorder."""
     assert failing(times=1).one(CallService).attempt == 2
     assert failing(times=4, new_producer=False).one(CallService).attempt == 5
 
 
 def test_a_record_that_timed_out_leaves_only_for_its_last_attempt() -> None:
-    """The service may still write it."""
+    """A timed-out record is recalled only for its last attempt, as the service may yet write it."""
     assert failing(CallFailureKind.DEADLINE, times=3).one(CallService).attempt == 4
     assert failing(CallFailureKind.DEADLINE, times=4).said("in").nacks[0].attempt == 5
 
 
 class Producer:
-    """A source with two sink instances: key "b" is at home on the first, "a" on the second."""
+    """A source with two sink instances: key "b" maps to the first, and "a" to the second."""
 
     def __init__(self) -> None:
         self.bench = bench = Harness(linger_ms=0)
@@ -102,7 +102,7 @@ class Producer:
         self.reports = dict.fromkeys(self.links, 0)
 
     def sent(self, peer: str):
-        """The only frame of the last turn, which went to this peer."""
+        """Return the only frame of the last step, and check that it went to this peer."""
         (frame,) = self.bench.said().data
         assert self.bench.said(self.links[peer]).data
         return frame
@@ -134,7 +134,7 @@ class Producer:
 
 
 def test_records_that_fail_everywhere_eject_no_instance() -> None:
-    """Later records of the key wait for each trial, and stay at home."""
+    """Poison records eject no instance; later records of the key wait and stay on theirs."""
     producer = Producer()
     producer.three_trials(poison=True)
     assert not producer.bench.got(Note)

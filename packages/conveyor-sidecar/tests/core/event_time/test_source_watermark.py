@@ -1,4 +1,4 @@
-"""The watermark of a source that asks few partitions, against one that asks all of them."""
+"""The incremental source watermark matches one computed from all partitions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Watermarks as numbers: of one partition, and of many inputs together."""
+"""Watermark arithmetic for one partition and for several inputs."""
 
 from itertools import pairwise
 
@@ -46,7 +46,7 @@ def test_a_partition_is_idle_when_records_could_come_and_none_did() -> None:
 
 @pytest.mark.parametrize("wakes", [True, False], ids=["a record", "busy"])
 def test_a_partition_that_is_read_again_is_active_at_once(wakes: bool) -> None:
-    """Even if the record came and ended between two looks."""
+    """An idle partition becomes active even if a record came and went between two polls."""
     clock = PartitionClock()
     clock.look(POLICY, 0, busy=False)
     assert clock.look(POLICY, 100, busy=False).flow is Flow.IDLE
@@ -95,7 +95,7 @@ def test_an_instance_without_inputs_is_waited_for_by_nobody() -> None:
 
 
 def test_a_newcomer_that_is_behind_is_told_to_others_as_it_is() -> None:
-    """The instance itself does not go back; who gets its records may not be that far."""
+    """A lagging new input lowers the watermark sent downstream, but not the instance's own."""
     inputs = Inputs()
     inputs.hear("a", Watermark(70))
     inputs.advance()
@@ -138,7 +138,7 @@ words = st.tuples(
 @settings(max_examples=300, deadline=None)
 @given(st.lists(words, max_size=30))
 def test_the_watermark_is_what_its_rules_say(history: list) -> None:
-    """Against the rules word by word, over whole histories."""
+    """The watermark matches a literal implementation of its rules for any history."""
     inputs = Inputs()
     said: dict[int, tuple[int | None, Flow]] = {}
     seen: list[int | None] = [None]
@@ -170,8 +170,8 @@ def test_the_watermark_is_what_its_rules_say(history: list) -> None:
     st.randoms(use_true_random=False),
 )
 def test_no_record_that_has_not_ended_is_behind_the_watermark(partitions: list, chance) -> None:
-    """Two readers tell one sink, late and by halves, while records end one after the other."""
-    # Times grow by 1 ms from record to record, but for up to 10 ms of disorder.
+    """The sink's watermark never passes an unacknowledged record, despite delayed updates."""
+    # Event times grow by 1 ms per record, with up to 10 ms of disorder.
     times = [[1_000 * (n - early) for n, early in enumerate(one)] for one in partitions]
     clocks = [PartitionClock() for _ in times]
     readers = [Inputs(), Inputs()]

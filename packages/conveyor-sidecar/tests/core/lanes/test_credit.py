@@ -1,4 +1,4 @@
-"""Credit and the budget: promises are counted, bounded, and never a deadlock."""
+"""Credit and the memory budget: grants are accounted, bounded and free of deadlock."""
 
 from conveyor_sidecar.core.account.budget import Budget
 from conveyor_sidecar.core.lanes.credit import Credit
@@ -14,14 +14,14 @@ def budget(records: int = 1_000, size: int = 100_000) -> Budget:
 
 
 def test_the_first_grant_is_two_frames() -> None:
-    """Without a known drain rate a lane may have two frames under way."""
+    """Until its drain rate is known, a lane may have two frames in flight."""
     credit = Credit(OPTIONS, budget(), 0)
     assert credit.renew(0, 0, 1_000, idle=True)
     assert (credit.records_limit, credit.bytes_limit) == (20, 2_000)
 
 
 def test_no_grant_before_half_is_used() -> None:
-    """Grants are renewed in halves, so that they cost few messages."""
+    """Credit is renewed only after half of it is used, to save messages."""
     credit = Credit(OPTIONS, budget(), 0)
     credit.renew(0, 0, 1_000, idle=True)
     credit.receive(9, 900)
@@ -32,7 +32,7 @@ def test_no_grant_before_half_is_used() -> None:
 
 
 def test_what_waits_is_not_granted_again() -> None:
-    """Records that the service has not taken use up the window."""
+    """Records that the service has not yet taken count against the window."""
     credit = Credit(OPTIONS, budget(), 0)
     credit.renew(0, 0, 1_000, idle=True)
     credit.receive(20, 2_000)
@@ -40,7 +40,7 @@ def test_what_waits_is_not_granted_again() -> None:
 
 
 def test_a_tight_budget_halves_new_credit() -> None:
-    """Above the threshold a window is half as large."""
+    """Above the backpressure threshold, the window is halved."""
     shared = budget(records=1_000)
     shared.records = 850
     credit = Credit(OPTIONS, shared, 0)
@@ -49,7 +49,7 @@ def test_a_tight_budget_halves_new_credit() -> None:
 
 
 def test_an_exhausted_budget_leaves_one_frame_to_an_idle_lane() -> None:
-    """A full process still moves: one frame of any size may start on a lane with nothing open."""
+    """With the budget exhausted, an idle lane may still send one frame of any size."""
     shared = budget(records=100)
     shared.records = 100
     credit = Credit(OPTIONS, shared, 0)
@@ -61,7 +61,7 @@ def test_an_exhausted_budget_leaves_one_frame_to_an_idle_lane() -> None:
 
 
 def test_promises_are_accounted_exactly() -> None:
-    """What was promised and not used is given back when the lane closes."""
+    """Unused credit returns to the budget when the lane closes."""
     shared = budget()
     credit = Credit(OPTIONS, shared, 0)
     credit.renew(0, 0, 1_000, idle=True)
@@ -83,21 +83,21 @@ def test_the_window_follows_the_drain_rate_up_to_its_maximum() -> None:
 
 
 def test_the_stage_bound_limits_a_grant() -> None:
-    """No more records are promised than the stage may hold."""
+    """A grant does not exceed the number of records that the stage may hold."""
     credit = Credit(OPTIONS, budget(), 0)
     credit.renew(0, 0, 7, idle=True)
     assert credit.records_limit == 7
 
 
 def test_a_slow_receiver_wants_no_more_than_its_service_needs() -> None:
-    """What is beyond that is better off with another instance."""
+    """A slow consumer grants only what its service needs, leaving the rest to other instances."""
     credit = Credit(OPTIONS, budget(), 0)
     assert credit.renew(0, 0, 10_000, reach=8, idle=True)
     assert credit.promised_records == 8
 
 
 def test_a_quick_sender_is_granted_more_before_everything_has_ended() -> None:
-    """Whatever a receiver drains, its window is no larger than what it may hold at all."""
+    """A fast consumer's window is capped by its capacity, and renewed before it is empty."""
     credit = Credit(OPTIONS, budget(10**9, 10**9), 0, records_max=1_000)
     for now in range(0, 2_000, 50):
         credit.drain.add(5_000, 500, now)
@@ -110,7 +110,7 @@ def test_a_quick_sender_is_granted_more_before_everything_has_ended() -> None:
 
 
 def test_a_grant_that_costs_no_message_is_made_earlier() -> None:
-    """So that few are messages of their own."""
+    """A grant is made earlier if it can share another message."""
     credit = Credit(OPTIONS, budget(), 0)
     credit.renew(0, 0, 1_000, idle=True)
     credit.receive(6, 600)
