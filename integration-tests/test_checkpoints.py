@@ -158,7 +158,7 @@ async def test_a_pipeline_goes_back_to_a_checkpoint(tmp_path: Path) -> None:
         elsewhere = {"COUNT_STATE": str(tmp_path / "others.sqlite")}
         running.cluster.add_service("count-2", app(STAGES["count"]), elsewhere)
         running.cluster.start()
-        await running.tells("transform count: its 2 instances have 2 databases", "doctor")
+        await running.tells("transform count: its 2 instances use 2 databases", "doctor")
     assert_once(table, offsets_of(told), ends)
 
 
