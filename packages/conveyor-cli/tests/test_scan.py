@@ -31,7 +31,7 @@ ROWS = pa.table(
 def printed(form: str, rows: pa.Table = ROWS) -> Result:
     @click.command
     def show() -> None:
-        print_arrow(rows, form, kind="t", missing={"a": "it is away"})
+        print_arrow(rows, form, kind="t", missing={"a": "it is unavailable"})
 
     result = CliRunner().invoke(show)
     assert result.exit_code == 0, result.output
@@ -42,7 +42,7 @@ def test_rows_are_written_in_every_form() -> None:
     data = json.loads(printed("json").stdout)
     assert data["rows"][0] == {"key": "text", "at": "2026-01-02T00:00:00Z", "n": 1}
     assert data["rows"][1] == {"key": "base64:/wA=", "at": None, "n": 2}
-    assert data["missing"] == [{"name": "a", "reason": "it is away"}]
+    assert data["missing"] == [{"name": "a", "reason": "it is unavailable"}]
     lines = printed("csv").stdout.splitlines()
     assert lines[:2] == ['"key","at","n"', '"text",2026-01-02 00:00:00.000Z,1']
     assert pyarrow.parquet.read_table(io.BytesIO(printed("parquet").stdout_bytes)).equals(ROWS)
@@ -72,10 +72,13 @@ def test_rows_are_written_in_every_form() -> None:
         ),
         (
             ["positions", "--where", "nothing = 1"],
-            "there is no column 'nothing'; there are pipeline",
+            "there is no column 'nothing'; the columns are pipeline",
         ),
         (["positions", "--columns", "stage,nothing"], "there is no column 'nothing'"),
-        (["positions", "--sql", "SELECT 1", "--columns", "stage"], "--columns cannot be combined with --sql"),
+        (
+            ["positions", "--sql", "SELECT 1", "--columns", "stage"],
+            "--columns cannot be combined with --sql",
+        ),
         (["positions", "--sql", "SELEC"], "--sql: Parser Error"),
     ],
 )

@@ -271,7 +271,7 @@ def test_of_a_pipeline_that_comes_to_rest_it_says_who_has_not() -> None:
     assert "records are being retried" in found.others[0].sentence
     assert "positions" in explain(status_of({"read": {"uncommitted": 5}}, **pause)).sentence
     rests = explain(status_of(paused_for="checkpoint 1", phase="Stopped"))
-    assert (rests.sentence, rests.culprit) == ("default/p rests for a checkpoint", "")
+    assert (rests.sentence, rests.culprit) == ("default/p is paused for a checkpoint", "")
 
 
 @pytest.mark.parametrize(

@@ -33,4 +33,4 @@ def test_the_page_has_every_reason_and_no_other() -> None:
     }
     table = PAGE.read_text().partition("## What `conveyor why` says")[2].partition("\n## ")[0]
     rows = re.findall(r"^\| ([^|]+) \| [^|]+ \|$", table, re.MULTILINE)
-    assert set(rows) - {"it says"} == reasons
+    assert set(rows) - {"Message"} == reasons
