@@ -364,9 +364,9 @@ def test_a_path_may_begin_with_the_home_folder(
     assert settings.discovery.sockets == tmp_path / "home"
     (tmp_path / "~/data").mkdir(parents=True)
     assert router(file="~/r.yaml", environ={}).data_dir == Path("~/data")
-    with pytest.raises(SettingsRefused, match="~nobody-here has no home folder"):
+    with pytest.raises(SettingsRefused, match="cannot expand ~nobody-here"):
         load_settings(SidecarSettings, environ={"CONVEYOR_DATA_DIR": "~nobody-here/data"})
-    with pytest.raises(FileUnreadable, match="~nobody-here has no home folder"):
+    with pytest.raises(FileUnreadable, match="cannot expand ~nobody-here"):
         router(file="~nobody-here/r.yaml")
 
 

@@ -309,7 +309,7 @@ async def test_damage_is_noticed_wherever_it_happens(cluster: Cluster, tmp_path:
                     ([pb.UploadSnapshotRequest(data=data)], "does not start with a header"),
                     ([begin, pb.UploadSnapshotRequest(data=data[:-5])], "upload it again"),
                     ([begin, pb.UploadSnapshotRequest(data=data + b"x")], "more than the"),
-                    ([begin, pb.UploadSnapshotRequest(data=changed)], "digest differs"),
+                    ([begin, pb.UploadSnapshotRequest(data=changed)], "digest does not match"),
                     ([], "does not start with a header"),
                 ):
                     error = await send(*pieces)
@@ -319,9 +319,9 @@ async def test_damage_is_noticed_wherever_it_happens(cluster: Cluster, tmp_path:
             assert [path.name for path in kept.iterdir()] == [f"{info.snapshot_id}.backup"]
             # At rest.
             (kept / f"{info.snapshot_id}.backup").write_bytes(changed)
-            with pytest.raises(BackupDamaged, match="digest differs"):
+            with pytest.raises(BackupDamaged, match="digest does not match"):
                 await remote.restore_backup(info.snapshot_id)
-            with pytest.raises(BackupDamaged, match="digest differs"):
+            with pytest.raises(BackupDamaged, match="digest does not match"):
                 await remote.fetch_backup(info.snapshot_id, tmp_path / "again")
             assert not (tmp_path / "again").exists()
             await remote.delete_backup(info.snapshot_id)

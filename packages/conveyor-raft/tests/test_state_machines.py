@@ -90,7 +90,7 @@ async def test_a_snapshot_that_is_not_restored_is_named_with_what_to_do(tmp_path
         index = await node.snapshot()
     picky = Counter()
     picky.restore = lambda data: [].index(data)  # type: ignore[method-assign, arg-type]
-    with pytest.raises(InvariantViolation, match=rf"entry {index} \(ValueError.*fix `restore`"):
+    with pytest.raises(InvariantViolation, match=rf"index {index} \(ValueError.*fix `restore`"):
         await RaftNode(config, picky).start()
     async with RaftNode(config, Counter()) as node:
         assert await node.state() == 1
@@ -125,6 +125,6 @@ async def test_a_batch_without_a_result_for_each_stops_the_node() -> None:
     await node.start()
     with pytest.raises(UnknownOutcome, match="0 results for 1 entries"):
         await node.propose(1)
-    with pytest.raises(NodeStopped, match="failed at the entries 3 to 3"):
+    with pytest.raises(NodeStopped, match="failed at entries 3 to 3"):
         await node.wait_stopped()
     await node.shutdown()

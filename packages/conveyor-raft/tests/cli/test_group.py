@@ -144,7 +144,7 @@ def test_nobody_answers(run: Any) -> None:
     for words in (["status"], ["members"], ["transfer"], ["backup", "--list"]):
         result = run(*words, "-e", "127.0.0.1:1", "--timeout", "5", code=4)
         assert "no response from 127.0.0.1:1" in result.output
-        assert "next: check that a node runs there" in result.output
+        assert "next: check that a node is running there" in result.output
 
 
 def test_a_path_may_begin_with_the_home_folder(

@@ -254,7 +254,7 @@ class TestBeingTold:
         third.hear(1, 2, NotMember(LogId(5, 2)))
         ended = reads(third)
         assert [token for token, _ in ended] == [2, 1]
-        assert all("no member" in outcome.reason for _, outcome in ended)
+        assert all("no longer a member" in outcome.reason for _, outcome in ended)
         assert third.core.read(token=3) is not None
 
 

@@ -72,7 +72,7 @@ def nobody(tls: TlsConfig) -> None:
         (locked_key, r"node.key cannot be read: .*it must be a PEM key without a password"),
         (expired, r"node.pem cannot be used .*: it expired 6. seconds ago; renew it"),
         (other_authority, r"it was not issued by a trusted CA; renew it, or correct"),
-        (other_node, r"node.pem is node 2's, but this is node 1"),
+        (other_node, r"node.pem belongs to node 2, but this is node 1"),
         (nobody, r"with the URI spiffe://conveyor/raft/node/1 and the DNS name node-1.raft.conv"),
     ],
 )

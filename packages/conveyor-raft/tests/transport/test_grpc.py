@@ -125,7 +125,7 @@ async def test_a_wiped_peer_is_not_the_peer(listener: Callable[..., Listener]) -
 @pytest.mark.parametrize(
     ("change", "counter", "match"),
     [
-        ({"cluster_id": b"s" * 32}, "refused_foreign", "of the cluster 636363"),
+        ({"cluster_id": b"s" * 32}, "refused_foreign", "of cluster 636363"),
         ({"to": 9}, "refused_addressee", "this is node 2, not node 9"),
         ({"sender": 2}, "refused_sender", "both have the node ID"),
         ({"protocol": 99}, "refused_protocol", "protocol version 1, not 99"),

@@ -47,7 +47,7 @@ def damaged(body: m.Body, position: int, value: int) -> bytes:
     [
         (bytes(8), "declares the invalid length 0"),
         ((MESSAGE_BYTES_MAX + 1).to_bytes(4, "little"), "declares the invalid length"),
-        (damaged(m.TimeoutNow(), 4, 99), "of kind 99"),
+        (damaged(m.TimeoutNow(), 4, 99), "has kind 99"),
         (damaged(m.AppendAck(5, APPEND.commit), 4, 3), "of kind 3 has 25 bytes"),
         (damaged(m.AppendAck(5, APPEND.commit), 4, 1), "of kind 1 has 25 bytes"),
         (damaged(m.VoteReply(granted=True), 5, 0xFF), "cannot be parsed"),

@@ -147,7 +147,7 @@ def test_recovering_needs_a_node(tmp_path: Path) -> None:
         await storage.close()
         with pytest.raises(Failed, match="contains no cluster"):
             await recover(tmp_path / "n")
-        with pytest.raises(Missing, match="there is no"):
+        with pytest.raises(Missing, match="does not exist"):
             await recover(tmp_path / "none")
 
     asyncio.run(empty())
