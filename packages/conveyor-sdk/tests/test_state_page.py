@@ -36,7 +36,7 @@ def samples(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[dict[st
 
 
 def test_clicks_are_counted_by_minute(samples: dict[str, Any]) -> None:
-    """The handler is async and has no type hint for its record."""
+    """The sample counts correctly with an async handler whose record has no type hint."""
     clicks = source_of([at(0, "ada"), at(0.5, "ada"), at(0.7, "ben"), at(2, "ada"), at(3, "ada")])
     run = run_pipeline(clicks, samples["per_minute"], batch=1, duplicate=True)
     assert run.written == [
@@ -57,7 +57,7 @@ def test_a_late_record_is_routed_to_its_own_stage(samples: dict[str, Any]) -> No
 def test_an_aggregate_has_the_time_of_its_hour(
     samples: dict[str, Any], disorder: int | str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Although `groupby` has already read the next hour, or the end of the list."""
+    """An aggregate keeps its own hour although `groupby` has already read ahead."""
 
     @transform
     def timed(record: Record[dict]) -> list[object]:
@@ -70,7 +70,7 @@ def test_an_aggregate_has_the_time_of_its_hour(
 
 
 def test_equal_prices_are_no_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Prices are read from the state as decimals."""
+    """Prices are read from the state as decimals, so 1.10 equals 1.1."""
     monkeypatch.chdir(tmp_path)
     names: dict[str, Any] = {"__name__": __name__}
     sample = re.findall(r'```python title="prices.py"\n(.*?)```', PAGE, re.DOTALL)[0]
@@ -83,7 +83,7 @@ def test_equal_prices_are_no_change(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 
 @pytest.mark.parametrize("seed", range(3))
 def test_orders_find_their_payments(samples: dict[str, Any], seed: int) -> None:
-    """From two sources, out of order and with crashes; every third is paid too late."""
+    """The join survives disorder and crashes; every third order is paid too late."""
     orders = [at(number, str(number), "order", id=number) for number in range(20)]
     payments = [
         at(number + (10 if number % 3 else 10.5), str(number), "payment", amount=number)

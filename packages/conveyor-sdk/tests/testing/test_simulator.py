@@ -12,7 +12,7 @@ from sdk_harness.world import FAULTS, SINKS
 
 @pytest.mark.slow
 def test_the_laws_hold_in_storms_that_have_every_fault() -> None:
-    """More seeds are played by `nox -s simulate -- sdk`."""
+    """The invariants hold under every fault; `nox -s simulate -- sdk` runs more seeds."""
     outcomes = [play(seed) for seed in range(12)]
     assert [outcome for outcome in outcomes if outcome.problem] == []
     assert set(sum((outcome.faults for outcome in outcomes), Counter())) == set(FAULTS)
@@ -20,7 +20,7 @@ def test_the_laws_hold_in_storms_that_have_every_fault() -> None:
 
 @pytest.mark.slow
 def test_a_seed_is_the_same_each_time(capsys: pytest.CaptureFixture[str]) -> None:
-    """So the command that a failure prints replays it."""
+    """A seed is deterministic, so the command printed on a failure replays it."""
     outcome = play(2)
     assert play(2) == outcome
     assert main(["--seed", "2"]) == 0
@@ -31,7 +31,7 @@ def test_a_seed_is_the_same_each_time(capsys: pytest.CaptureFixture[str]) -> Non
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seed", range(len(SINKS)), ids=SINKS)
 def test_a_death_at_any_step_loses_and_repeats_nothing(seed: int) -> None:
-    """Before each statement, after each commit, and around all that a target does."""
+    """A crash at any statement, commit or destination step loses and repeats nothing."""
     outcome = play(seed, "every_step")
     assert outcome.problem == ""
     assert outcome.steps > 100

@@ -9,7 +9,7 @@ from conveyor_sdk.testing import run_pipeline, run_pipeline_async, source_of
 
 
 def test_a_chain_runs_to_its_end():
-    """Records, filtered, written, dead letters and positions add up."""
+    """Every record read is filtered, written or dead-lettered, and the position advances."""
     kept = []
 
     @transform
@@ -52,7 +52,7 @@ def test_failures_are_tried_again_and_then_given_up():
 
 
 def test_duplicates_prove_idempotency():
-    """Each batch twice, with the same lineage: a keyed sink keeps one of each."""
+    """A sink that is keyed by record ID keeps one copy of each duplicated record."""
     by_lineage, appended = {}, []
 
     @sink(idempotent=True)
@@ -66,7 +66,7 @@ def test_duplicates_prove_idempotency():
 
 
 def test_unbounded_and_partitioned_sources():
-    """So many records of each; resume as the source yields positions."""
+    """An unbounded source needs `records=`, and `resume=` takes the source's own positions."""
 
     @source(partitions=["a", "b"])
     async def endless(partition, resume):
@@ -83,7 +83,7 @@ def test_unbounded_and_partitioned_sources():
 
 
 def test_a_source_that_fails_is_reported():
-    """The run ends; what was read before is written."""
+    """A source failure ends the run after the earlier records are written."""
 
     @source(bounded=True)
     async def broken(resume):
@@ -97,7 +97,7 @@ def test_a_source_that_fails_is_reported():
 
 @pytest.mark.asyncio
 async def test_tombstones_and_async_tests():
-    """Records above the limit are named in the result."""
+    """The result lists oversized records."""
     run = await run_pipeline_async(source_of([b"a", bytes(5 * 2**20), b"b"]))
     assert run.written == [b"a", b"b"]
     assert [o.offset for o in run.oversize] == [1]
@@ -105,7 +105,7 @@ async def test_tombstones_and_async_tests():
 
 
 def test_a_value_that_cannot_be_sent_is_a_dead_letter_of_its_source():
-    """As in a cluster: the others go on."""
+    """An unencodable source value is dead-lettered, and the other records continue."""
     run = run_pipeline(source_of([1, {"t": float("inf")}, 2]))
     assert run.written == [1, 2]
     (letter,) = run.dead_letters
@@ -116,7 +116,7 @@ def test_a_value_that_cannot_be_sent_is_a_dead_letter_of_its_source():
 
 @pytest.mark.parametrize("attempts", [1, 2, 5])
 def test_what_a_batch_raises_takes_nobody_but_its_cause(attempts):
-    """As in a cluster: who failed together comes again alone."""
+    """The records of a failed batch are retried singly, so only the cause is dead-lettered."""
 
     @transform(name="keyed")
     def keyed(batch: list[int]) -> list[Record[int]]:
@@ -136,7 +136,7 @@ def test_what_a_batch_raises_takes_nobody_but_its_cause(attempts):
 
 
 def test_a_sink_ends_a_pipeline():
-    """Anything after it is a mistake in the test."""
+    """A stage after a sink is rejected."""
     keep = sink(name="keep")(lambda value: None)
     with pytest.raises(SdkError, match="must be the last stage"):
         run_pipeline(source_of([1]), keep, keep)

@@ -31,7 +31,7 @@ def since_noon(time: datetime | None) -> int | None:
 
 @transform
 def watched(one: Record[object], ctx: Context) -> list[object]:
-    """Gives the second of each record, and that of the watermark at which it came."""
+    """Emit the second of each record and of the watermark at its arrival."""
     second = since_noon(one.event_time)
     return [f"tick {second}" if one.type == TICK else second, since_noon(ctx.watermark)]
 
@@ -62,7 +62,7 @@ def database(tmp_path: Path) -> Iterator[SqliteDatabase]:
 
 
 def test_sources_take_turns_by_event_time_and_the_last_one_holds_the_watermark() -> None:
-    """A finished one holds nothing; partitions are named with their source."""
+    """Sources are merged by event time, and the slowest unfinished one sets the watermark."""
     left, right = source_of(at(0, 10, 20), name="left"), source_of(at(5, 6, 30, 40), name="right")
     run = run_pipeline([left, right], watched, batch=1, max_out_of_orderness=0)
     assert run.written == [[0, None], [5, None], [6, 0], [10, 0], [20, 6], [30, 6], [40, 30]]
@@ -72,7 +72,7 @@ def test_sources_take_turns_by_event_time_and_the_last_one_holds_the_watermark()
 
 
 def test_a_partition_that_is_still_to_be_read_holds_the_watermark() -> None:
-    """Its records are not late for having waited."""
+    """An unread partition holds the watermark back, so that its records are not late."""
 
     @source(partitions=["a", "b"], bounded=True)
     async def both(partition, resume):
@@ -84,7 +84,7 @@ def test_a_partition_that_is_still_to_be_read_holds_the_watermark() -> None:
 
 
 def test_a_clock_ticks_in_the_time_of_the_records() -> None:
-    """The source holds the watermark until it is idle, and no more when it is finished."""
+    """Ticks follow event time; a source holds the watermark until it is idle or finished."""
     run = run_pipeline(
         source_of(at(5, 45)), watched, tick=10, silence=20, idle_timeout=20, max_out_of_orderness=0
     )
@@ -95,7 +95,7 @@ def test_a_clock_ticks_in_the_time_of_the_records() -> None:
 
 
 def test_with_a_clock_ticks_close_windows_and_the_end_does_not(database: SqliteDatabase) -> None:
-    """Hours pass at once."""
+    """With `tick=`, virtual time closes windows, and the end of input does not."""
     hours, sales = counter(database, "1h", "hours"), source_of(at(0, 60, 3600))
     assert run_pipeline(sales, hours, tick="10m", silence="30m", fresh=True).written == [[0, 2]]
     run = run_pipeline(sales, hours, tick="10m", silence="2h", fresh=True, crashes=0.3)
@@ -104,7 +104,7 @@ def test_with_a_clock_ticks_close_windows_and_the_end_does_not(database: SqliteD
 
 @pytest.mark.parametrize("seed", range(3))
 def test_disorder_keeps_its_bound(seed: int) -> None:
-    """All come, none late as long as the watermark stays so far behind; the position is the end."""
+    """`disorder=` reorders within its bound, so an equal watermark delay avoids late data."""
     records = source_of(at(*range(200)))
     run = run_pipeline(records, watched, disorder="9s", max_out_of_orderness="9s", seed=seed)
     seconds = [second for second, _ in run.written]
@@ -121,7 +121,7 @@ def test_disorder_keeps_its_bound(seed: int) -> None:
 def test_windows_of_windows_come_through_crashes(
     database: SqliteDatabase, tmp_path: Path, seed: int
 ) -> None:
-    """Of two sources in disorder, into a table that only adds."""
+    """Chained windows over two disordered sources give exact counts despite crashes."""
 
     @sink(database=database)
     def table(row: Record[object], db: sqlite3.Connection) -> None:
@@ -138,7 +138,7 @@ def test_windows_of_windows_come_through_crashes(
 
 
 def test_both_moments_come_even_for_one_record(database: SqliteDatabase) -> None:
-    """Taken back, then committed and not answered, then answered from the database."""
+    """Even one record gets a crash before its commit and a crash after it."""
     connections = []
 
     @transform(database=database)
@@ -154,7 +154,7 @@ def test_both_moments_come_even_for_one_record(database: SqliteDatabase) -> None
 
 
 def test_records_come_again_in_other_batches_and_count_once(capsys) -> None:
-    """A sink without a database sees them twice. The seed that is printed repeats all of it."""
+    """Crashes redeliver records in new batches, and the printed seed repeats the run."""
     calls: list[tuple[int, ...]] = []
 
     @transform
@@ -178,7 +178,7 @@ def test_records_come_again_in_other_batches_and_count_once(capsys) -> None:
 
 
 def test_a_count_in_a_global_is_caught(database: SqliteDatabase) -> None:
-    """With a database by what comes out, without one by the run itself."""
+    """Crashes expose state in a global, through wrong outputs or through NotRepeatable."""
     counts: Counter[str] = Counter()
 
     def numbered(word: str) -> int:
@@ -201,7 +201,7 @@ def test_a_count_in_a_global_is_caught(database: SqliteDatabase) -> None:
 
 
 def test_an_answer_that_depends_on_the_batch_is_caught() -> None:
-    """What is filtered as a double within one batch is not within another."""
+    """A transform whose result depends on batch boundaries raises NotRepeatable."""
 
     @transform
     def distinct(values: list[int]) -> list[int | None]:
@@ -212,7 +212,7 @@ def test_an_answer_that_depends_on_the_batch_is_caught() -> None:
 
 
 def test_a_fresh_run_knows_nothing_of_earlier_ones(database: SqliteDatabase) -> None:
-    """Another one gets the answers that are kept."""
+    """A second run gets the stored outputs unless it passes `fresh=True`."""
 
     @transform(database=database)
     def total(value: int, state: State) -> int:
@@ -237,12 +237,12 @@ def test_a_fresh_run_knows_nothing_of_earlier_ones(database: SqliteDatabase) -> 
     ],
 )
 def test_what_makes_no_sense_is_refused(asked: dict, said: str) -> None:
-    """With what to do instead."""
+    """Invalid options are rejected with the reason."""
     with pytest.raises(SdkError, match=said):
         run_pipeline(source_of([1]), **asked)
 
 
 def test_sources_need_names_of_their_own() -> None:
-    """Else their records would be taken for each other."""
+    """Sources need distinct names, or their record IDs would collide."""
     with pytest.raises(SdkError, match="several sources are named values"):
         run_pipeline([source_of([1]), source_of([2])])

@@ -1,4 +1,4 @@
-"""A SQLite file and a PostgreSQL server, each with a table that can only be added to."""
+"""A SQLite file and a PostgreSQL server, each with a table of non-idempotent totals."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ ADD = {
 
 
 class Target:
-    """A database with a table of totals, which only adds."""
+    """A database with a table of totals that handlers increment."""
 
     def __init__(self, kind: str, database: Database, connect: Callable[[], Any]) -> None:
         self.add = ADD[kind]
@@ -37,13 +37,13 @@ class Target:
 
     @property
     def totals(self) -> dict[str, int]:
-        """What the table holds."""
+        """The contents of the table."""
         with self._connect() as connection:
             return dict(connection.execute("SELECT word, times FROM totals").fetchall())
 
     @property
     def notes(self) -> int:
-        """Rows of the account."""
+        """The number of deduplication records."""
         with self._connect() as connection:
             found = connection.execute("SELECT count(*) FROM conveyor_written").fetchone()
             return int(found[0])
@@ -80,10 +80,10 @@ CallOf = Callable[..., bytes]
 
 @pytest.fixture
 def call_of() -> CallOf:
-    """Return what makes a call with records of one partition, as it comes over the wire.
+    """Return a function that builds a serialized call with records of one partition.
 
-    It takes their offsets, the offset below which all has ended, and which of the pipelines that
-    had its name one after the other calls.
+    It takes their offsets, the offset below which all are acknowledged, and the pipeline's
+    incarnation.
     """
     origin = Origin("p", "numbers", "0")
 

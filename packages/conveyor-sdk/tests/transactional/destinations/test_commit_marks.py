@@ -130,11 +130,11 @@ def test_a_committed_dead_letter_is_written_by_its_first_redrive_only(target, co
 
 
 def test_a_replay_of_committed_records_applies_those_without_an_effect(target, once):
-    """The routers were restored. The new reader will report all of them as complete."""
+    """After a restore of the routers, a replay applies only records that had no effect."""
     call(once, live(0, 2))
     call(once, [], mark(3, dead=[1]))
     assert call(once, live(0, 1, 2)) == ["r1"]
-    assert call(once, redriven(1)) == ["r1"]  # the stored output, for the sink to deduplicate
+    assert call(once, redriven(1)) == ["r1"]  # The sink deduplicates this stored output.
 
 
 def test_both_copies_of_a_record_in_one_call_fail(target):
@@ -147,7 +147,7 @@ def test_both_copies_of_a_record_in_one_call_fail(target):
 
 
 def test_a_record_that_was_written_before_it_was_dead_lettered(target, counting):
-    """Its replay failed upstream, or the response to the call that wrote it was lost."""
+    """A redrive is ignored if the record was written before it was dead-lettered."""
     call(counting, live(0, 1, 2))
     call(counting, [], mark(3, dead=[1]))
     call(counting, redriven(1))
@@ -164,7 +164,7 @@ def test_one_output_of_a_record_is_dead_lettered(target, counting):
 
 
 def test_offsets_that_no_mark_describes_keep_their_exact_records(target, counting):
-    """The reader that committed them died before its mark arrived."""
+    """Offsets stay deduplicated if their reader died before its commit mark arrived."""
     call(counting, live(0, 2, 3))
     call(counting, [], mark(4, start=3))
     call(counting, redriven(0, 1, 2, 3))
@@ -258,7 +258,7 @@ def test_instances_behind_old_and_new_sidecars_share_a_database(target, counting
     call(counting, live(5, 6), ended=4)
     call(counting, live(7), mark(6, start=4))
     call(counting, live(6, 7, 8), ended=6)
-    call(counting, redriven(2, 5))  # the old mark has covered 2 without writing it
+    call(counting, redriven(2, 5))  # The old mark covers 2 without writing it.
     call(counting, [], mark(9, start=4))
     call(counting, live(0, 8))
     assert target.totals == {f"r{offset}": 1 for offset in range(9)}
@@ -284,7 +284,7 @@ def replay(origin, replays_from, first_offset=None):
 
 
 def test_a_replay_under_new_ids_emits_what_a_filter_had_passed(target, once):
-    """Record 0 was committed; the outputs of 1 and 2 never reached the sink."""
+    """A replay re-emits the outputs of uncommitted records, which never reached the sink."""
     assert call(once, live(0, 1, 2, origin=FIRST), replay(FIRST, 0)) == ["r0", "r1", "r2"]
     for _ in range(2):
         assert call(once, live(1, origin=SECOND), replay(SECOND, 1)) == ["r1", "r2"]

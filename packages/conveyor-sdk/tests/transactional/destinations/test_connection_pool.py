@@ -16,13 +16,13 @@ from conveyor_sdk.testing import run_pipeline, source_of
 
 @pytest.fixture
 def pooled(postgresql: str) -> Iterator[str]:
-    """How to reach a database through a pool of one connection, in transaction mode."""
+    """The URI of a database behind a one-connection pool in transaction mode."""
     with pgbouncer(make_database(postgresql, "pooled"), default_pool_size=1) as uri:
         yield uri
 
 
 def test_a_state_is_exact_through_a_pool(pooled: str) -> None:
-    """A process that starts again meets there what its predecessor has prepared."""
+    """State stays exact when a restarted process inherits its predecessor's connection."""
     database = PostgresDatabase(pooled)
 
     @transform(database=database)

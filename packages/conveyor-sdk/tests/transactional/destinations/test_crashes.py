@@ -18,7 +18,7 @@ from conveyor_sdk.testing import run_pipeline, source_of
 
 
 def test_an_async_transform_and_a_sink_count_once(target: Any) -> None:
-    """Though both have handled records whose transactions were taken back."""
+    """Totals are exact although both stages handled records that were rolled back."""
     asked: Counter[str] = Counter()
 
     @transform(database=target.database)
@@ -40,7 +40,7 @@ def test_an_async_transform_and_a_sink_count_once(target: Any) -> None:
 
 @pytest.mark.parametrize("kind", [FileDatabase, DeltaDatabase])
 def test_files_and_tables_have_each_row_once(tmp_path: Path, kind: type) -> None:
-    """Of what was taken back they have nothing."""
+    """Rolled-back rows appear in neither files nor Delta tables."""
     with closing(kind(tmp_path)) as database:
 
         @sink(database=database)

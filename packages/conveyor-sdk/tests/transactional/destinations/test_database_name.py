@@ -31,7 +31,7 @@ from conveyor_sdk.wire import record_pb2, sink_pb2
 
 @pytest.fixture
 def opened() -> Iterator[list[Database]]:
-    """Databases that are closed in the end."""
+    """A list of databases to close at teardown."""
     databases: list[Database] = []
     yield databases
     for one in databases:
@@ -39,7 +39,7 @@ def opened() -> Iterator[list[Database]]:
 
 
 def said(name: DatabaseName, but: str = NOT_REACHED) -> str:
-    """Ask as a sidecar does, until there is something new."""
+    """Poll the name as a sidecar does, until it differs from `but`."""
     end_s = time.monotonic() + 30
     while (found := asyncio.run(name.said())) == but:
         assert time.monotonic() < end_s
@@ -76,7 +76,7 @@ def test_processes_that_begin_at_once_draw_one_name(postgresql: str, opened: lis
 def test_a_service_is_described_while_its_database_is_away(
     tmp_path: Path, opened: list[Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """And a file that is replaced under a process without calls is noticed."""
+    """Describe works without the database, and an idle process notices a replaced file."""
     monkeypatch.setattr(database_name, "FRESH_S", 0)
     file = tmp_path / "disk" / "a.sqlite"
     opened.append(SqliteDatabase(file))

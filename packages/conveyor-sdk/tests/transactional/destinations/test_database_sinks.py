@@ -1,4 +1,4 @@
-"""Sinks with a database: each record has its effect once, in SQLite and in PostgreSQL."""
+"""Each record takes effect once in a sink with SQLite or PostgreSQL."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from conveyor_sdk.testing import run_pipeline, source_of
 
 
 def counting(target: Any) -> Sink:
-    """A sink that adds words up."""
+    """Return a sink that counts words."""
 
     @sink(database=target.database)
     def count(words: list[str], db: Any) -> None:
@@ -32,7 +32,7 @@ def counting(target: Any) -> Sink:
 
 
 def test_what_comes_twice_is_added_once(target: Any) -> None:
-    """Though the handler has no key: neither repeated calls nor another run change the totals."""
+    """Neither duplicated calls nor a second run change the totals."""
     words = ["a", "b", "a", "c", "a"]
     count = counting(target)
     run = run_pipeline(source_of(words), count, duplicate=True)
@@ -44,7 +44,7 @@ def test_what_comes_twice_is_added_once(target: Any) -> None:
 
 
 def test_a_record_that_fails_has_written_nothing(target: Any) -> None:
-    """Of single records each stands by itself; a batch says with Partial which are not written."""
+    """Single records fail independently, and a batch names its failures with Partial."""
 
     @sink(database=target.database)
     def one(word: str, db: Any, ctx: Context) -> None:
@@ -71,7 +71,7 @@ def test_a_record_that_fails_has_written_nothing(target: Any) -> None:
 
 
 def test_a_batch_that_fails_comes_again_whole(target: Any) -> None:
-    """What it had written before the exception is taken back."""
+    """A batch that raises is rolled back and retried."""
     tries = []
 
     @sink(database=target.database)
@@ -88,7 +88,7 @@ def test_a_batch_that_fails_comes_again_whole(target: Any) -> None:
 
 
 def test_a_handler_cannot_commit(target: Any) -> None:
-    """It would leave rows without the note that they are written."""
+    """A handler's commit is rejected, as it would store rows without deduplication records."""
 
     @sink(database=target.database)
     def commits(word: str, db: Any) -> None:
@@ -102,16 +102,14 @@ def test_a_handler_cannot_commit(target: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_the_account_stays_small_and_closed(target: Any, call_of: Any) -> None:
-    """Records that were filtered leave gaps, which the sidecar's marks close for good."""
+    """Commit marks close the gaps left by filtered records, so the table stays small."""
     count = counting(target)
     for first in range(0, 300, 30):
         call = call_of(list(range(first, first + 30, 7)), first)
         await count.answer(SinkRequest.parse(call))
     assert target.notes <= 6
     assert sum(target.totals.values()) == 50
-    await count.answer(
-        SinkRequest.parse(call_of([3, 4, 5, 14]))
-    )  # filtered or written: all of it has ended
+    await count.answer(SinkRequest.parse(call_of([3, 4, 5, 14])))  # All of these are acknowledged.
     assert sum(target.totals.values()) == 50
 
 
@@ -119,7 +117,7 @@ async def test_the_account_stays_small_and_closed(target: Any, call_of: Any) -> 
 async def test_the_next_pipeline_of_a_name_writes_its_own_records(
     target: Any, call_of: Any
 ) -> None:
-    """Its source may have others at the offsets of the former one, and none may be left out."""
+    """A new incarnation of a pipeline is not deduplicated against the previous one."""
     count = counting(target)
     for incarnation in (1, 1, 2, 2):
         await count.answer(SinkRequest.parse(call_of([1, 2], incarnation=incarnation)))
@@ -157,7 +155,7 @@ asyncio.run(main())
 def test_two_processes_that_write_the_same_write_it_once(
     target: Any, program: Callable[..., Any], call_of: Any
 ) -> None:
-    """One of them is a zombie, and does not know it."""
+    """A zombie process and its successor together write each record once."""
     database = target.database
     if isinstance(database, SqliteDatabase):
         words = ["sqlite", str(database._path), target.add]
@@ -178,7 +176,7 @@ def test_two_processes_that_write_the_same_write_it_once(
 
 
 def test_a_database_that_is_away_costs_no_attempt(tmp_path: Path) -> None:
-    """The records wait for it."""
+    """Records wait for an unavailable database without using an attempt."""
     folder = tmp_path / "not-mounted"
     tries = []
 
@@ -201,7 +199,7 @@ def test_a_database_that_is_away_costs_no_attempt(tmp_path: Path) -> None:
 
 
 def test_a_server_that_is_read_only_for_a_while_costs_no_attempt(postgresql: str) -> None:
-    """As in a failover, or when its disk is nearly full: under an old connection and a new one."""
+    """Records wait while the server is read-only, on both an old and a new connection."""
     tries = []
 
     def read_only(setting: str) -> None:
@@ -210,7 +208,7 @@ def test_a_server_that_is_read_only_for_a_while_costs_no_attempt(postgresql: str
             server.execute("SELECT pg_reload_conf()")
             while server.execute("SHOW default_transaction_read_only").fetchone() != (setting,):
                 time.sleep(0.01)
-        time.sleep(0.1)  # until the other connections have heard of it
+        time.sleep(0.1)  # Let the other connections reload the setting.
 
     class FailingOver(PostgresDatabase):
         def transaction(self) -> Any:
@@ -235,7 +233,7 @@ def test_a_server_that_is_read_only_for_a_while_costs_no_attempt(postgresql: str
 
 
 def test_a_database_that_was_deleted_is_made_anew(tmp_path: Path) -> None:
-    """While its sink runs: rows do not go into a file that nobody sees any more."""
+    """A running sink recreates a deleted file instead of writing to the unlinked one."""
     path = tmp_path / "a.sqlite"
 
     @sink(database=SqliteDatabase(path))
@@ -251,7 +249,7 @@ def test_a_database_that_was_deleted_is_made_anew(tmp_path: Path) -> None:
 
 
 def test_a_full_disk_takes_back_the_whole_transaction(tmp_path: Path) -> None:
-    """SQLite does so by itself, and what came after it would be committed without its note."""
+    """When SQLite rolls back on a full disk, later records are not committed separately."""
     path, tries = tmp_path / "small.sqlite", []
     with sqlite3.connect(path) as connection:
         connection.execute("CREATE TABLE numbers (value, filling)")
@@ -270,7 +268,7 @@ def test_a_full_disk_takes_back_the_whole_transaction(tmp_path: Path) -> None:
 
 
 def test_what_cannot_work_is_refused_at_the_decorator(tmp_path: Path) -> None:
-    """With what to do."""
+    """A sink without `db`, or an async one with concurrency, is rejected with the remedy."""
     database = SqliteDatabase(tmp_path / "a.sqlite")
     with pytest.raises(DefinitionError, match="needs a parameter db"):
 

@@ -24,7 +24,7 @@ NUMBERS = itertools.count(1)
 
 
 def numbering(target: Any) -> Transform:
-    """A transform that never gives the same output twice, and counts what it has seen."""
+    """Return a transform that counts its inputs and never emits the same output twice."""
 
     @transform(database=target.database)
     def numbered(words: list[str], db: Any) -> list[dict[str, object] | None]:
@@ -39,7 +39,7 @@ def numbering(target: Any) -> Transform:
 async def test_what_comes_again_gives_the_same_and_changes_nothing(
     target: Any, call_of: Any
 ) -> None:
-    """In another call, with others beside it; until it has ended, when nothing more comes of it."""
+    """A redelivered record gets its stored outputs, or none once it is acknowledged."""
     numbered = numbering(target)
 
     async def answer(offsets: list[int], ended: int = 0) -> list[tuple[int, bytes]]:
@@ -68,7 +68,7 @@ async def test_what_comes_again_gives_the_same_and_changes_nothing(
 async def test_a_record_that_is_twice_in_one_call_has_its_answer_twice(
     target: Any, call_of: Any
 ) -> None:
-    """One copy is of a sender that was replaced, say. The other must not end without outputs."""
+    """Both copies of a record in one call get its outputs, since either may be the live one."""
     numbers = itertools.count()
 
     @transform(database=target.database)
@@ -87,7 +87,7 @@ async def test_a_record_that_is_twice_in_one_call_has_its_answer_twice(
 
 
 def test_a_record_that_fails_has_changed_nothing(target: Any) -> None:
-    """Of a generator, too, and with those beside it handled all the same."""
+    """A generator that fails is rolled back without affecting the other records."""
 
     @transform(database=target.database)
     def twice(word: str, db: Any) -> Iterator[str]:
@@ -107,7 +107,7 @@ def test_a_record_that_fails_has_changed_nothing(target: Any) -> None:
 async def test_nothing_is_written_once_a_full_disk_has_ended_the_transaction(
     tmp_path: Path, call_of: Any
 ) -> None:
-    """The records behind the one that it was too full for would be committed without their note."""
+    """After a full disk aborts the transaction, later records must not be autocommitted."""
     database = SqliteDatabase(tmp_path / "a.sqlite")
     with database.transaction() as transaction:
         transaction.connection.execute("CREATE TABLE seen (word)")
@@ -126,7 +126,7 @@ async def test_nothing_is_written_once_a_full_disk_has_ended_the_transaction(
 
 
 def test_a_batch_in_which_one_fails_is_handled_one_by_one(target: Any) -> None:
-    """Its handler cannot take back what it has written for that one."""
+    """A batch with a failure is rerun singly, so that the failed record is rolled back."""
 
     @transform(database=target.database)
     def checked(words: list[str], db: Any) -> list[object]:
@@ -141,7 +141,7 @@ def test_a_batch_in_which_one_fails_is_handled_one_by_one(target: Any) -> None:
 
 
 def test_an_async_handler_has_one_loop_of_its_own(target: Any) -> None:
-    """It may wait in its transaction, and keep clients from call to call."""
+    """An async handler keeps one event loop across calls and may await in its transaction."""
     loops = set()
 
     @transform(database=target.database)
@@ -161,7 +161,7 @@ def test_an_async_handler_has_one_loop_of_its_own(target: Any) -> None:
 
 
 def test_tasks_of_an_attempt_that_has_failed_write_nothing_later(target: Any) -> None:
-    """`gather` leaves the others running when one of them raises."""
+    """Tasks that `gather` leaves running after a failure write nothing."""
     faults = [ConnectionError("once")]
 
     @transform(database=target.database)
@@ -180,7 +180,7 @@ def test_tasks_of_an_attempt_that_has_failed_write_nothing_later(target: Any) ->
 
 
 def test_an_async_handler_gets_one_call_at_a_time(tmp_path: Path) -> None:
-    """Two on one loop would each wait for a lock that the other has."""
+    """Concurrency is rejected, because two calls on one event loop could deadlock."""
     with pytest.raises(DefinitionError, match=r"@transform save.*one call at a time"):
 
         @transform(database=SqliteDatabase(tmp_path / "a.sqlite"), concurrency=2)

@@ -27,13 +27,13 @@ ORDERS = [{"city": "Köln", "sum": 3}, {"city": "Nice", "sum": 4}, {"city": "Kö
 
 
 class Lake:
-    """Where a table is, and how to get there."""
+    """A table's location and storage options."""
 
     def __init__(self, location: str, options: Mapping[str, str]) -> None:
         self.location, self.options = location, options
 
     def database(self, **options: Any) -> DeltaDatabase:
-        """Return the database, as another process would have it."""
+        """Return a new destination, as another process would create it."""
         return DeltaDatabase(self.location, options=self.options, **options)
 
     def table(self) -> DeltaTable:
@@ -48,7 +48,7 @@ class Lake:
 
 @pytest.fixture(params=["folder", "bucket"])
 def lake(request: pytest.FixtureRequest, tmp_path: Path) -> Lake:
-    """A place for a table."""
+    """A location for a table."""
     if request.param == "folder":
         return Lake(str(tmp_path / "a lake"), {})
     return Lake(f"s3://lake/{tmp_path.name}", request.getfixturevalue("bucket"))
@@ -66,7 +66,7 @@ def saving(database: DeltaDatabase) -> Sink:
 
 
 def saving_numbers(lake: Lake) -> Sink:
-    """Return a sink of another process."""
+    """Return a new sink, as another process would create it."""
 
     @sink(database=lake.database())
     def save(batch: list[int], db: Rows) -> None:
@@ -77,7 +77,7 @@ def saving_numbers(lake: Lake) -> Sink:
 
 
 def test_every_row_is_there_once(lake: Lake) -> None:
-    """Though each batch comes twice, and the service starts again."""
+    """Each row is written once despite duplicated batches and a restart."""
     for _ in range(2):
         run = run_pipeline(source_of(ORDERS), saving(lake.database()), duplicate=True)
         assert not run.dead_letters
@@ -85,7 +85,7 @@ def test_every_row_is_there_once(lake: Lake) -> None:
 
 
 def test_columns_are_those_of_the_rows(tmp_path: Path) -> None:
-    """What is missing is null, what is new is added, and what does not fit is refused alone."""
+    """Missing columns are null, new ones are added, and a mismatched row fails alone."""
     lake = Lake(str(tmp_path), {})
     at = datetime(2026, 12, 1, 8, tzinfo=UTC)
 
@@ -116,7 +116,7 @@ def test_columns_are_those_of_the_rows(tmp_path: Path) -> None:
 
 
 def test_what_is_empty_at_first_has_a_type_later(tmp_path: Path) -> None:
-    """An empty list and an empty field of an object say nothing of what will come."""
+    """An empty list or a null field gets its type from a later row."""
     lake = Lake(str(tmp_path), {})
     rows = [
         {"id": 1, "tags": [], "of": {"name": "Ada", "age": None}, "price": 5},
@@ -132,7 +132,7 @@ def test_what_is_empty_at_first_has_a_type_later(tmp_path: Path) -> None:
 
 
 def test_a_row_that_breaks_a_rule_of_the_table_is_given_up_alone(tmp_path: Path) -> None:
-    """The others of its call are written, and nobody waits for it."""
+    """A row that violates a constraint is dead-lettered, and the others are written."""
     lake = Lake(str(tmp_path), {})
     run_pipeline(source_of(ORDERS), saving(lake.database()))
     lake.table().alter.add_constraint({"positive": "sum > 0"})
@@ -144,7 +144,7 @@ def test_a_row_that_breaks_a_rule_of_the_table_is_given_up_alone(tmp_path: Path)
 
 
 class Killed(BaseException):
-    """The process is gone: nothing behind this place has happened."""
+    """Simulates the death of the process at the point where it is raised."""
 
 
 @pytest.mark.asyncio
@@ -152,7 +152,7 @@ class Killed(BaseException):
 async def test_a_process_may_die_at_every_step(
     tmp_path: Path, call_of: Callable[..., bytes], monkeypatch: pytest.MonkeyPatch, moment: int
 ) -> None:
-    """Before and behind the notes, the commit, and the removal of what is outdated."""
+    """A crash around deduplication, commit or cleanup loses and duplicates no row."""
     lake = Lake(str(tmp_path), {})
     await saving_numbers(lake).answer(SinkRequest.parse(call_of([0, 1, 2])))
     steps = 0
@@ -188,7 +188,7 @@ async def test_a_process_may_die_at_every_step(
 async def test_who_was_held_up_writes_nothing_twice(
     lake: Lake, call_of: Callable[..., bytes]
 ) -> None:
-    """Two processes have the stage; one sleeps within its transaction, the other one goes on."""
+    """A process that stalls in its transaction does not repeat its successor's rows."""
     meanwhile: list[Callable[[], None]] = []
 
     @sink(database=lake.database())
@@ -201,7 +201,7 @@ async def test_who_was_held_up_writes_nothing_twice(
             thread.join()
 
     other = saving_numbers(lake)
-    for numbers in ([0, 1], [2, 3]):  # the first ones make the table, too
+    for numbers in ([0, 1], [2, 3]):  # The first round also creates the table.
         request = SinkRequest.parse(call_of(numbers))
         meanwhile.append(partial(asyncio.run, other.answer(request)))
         refused = sink_pb2.SinkResponse.FromString(await held_up.answer(request))
@@ -212,7 +212,7 @@ async def test_who_was_held_up_writes_nothing_twice(
 
 
 def test_a_table_may_be_cleaned_up(tmp_path: Path) -> None:
-    """What Delta's own upkeep removes is none of ours."""
+    """Compaction, vacuum and Delta checkpoints do not break deduplication."""
     lake = Lake(str(tmp_path), {})
     for _ in range(2):
         run_pipeline(source_of(ORDERS), saving(lake.database(partition_by=["city"])))
@@ -227,7 +227,7 @@ def test_a_table_may_be_cleaned_up(tmp_path: Path) -> None:
 def test_a_table_of_many_calls_has_few_objects(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each call adds one; its price would grow with their number."""
+    """Compaction bounds the number of files, on which the cost of a call depends."""
     monkeypatch.setattr("conveyor_sdk.destinations.delta.destination.COMPACT_AFTER", 5)
     lake = Lake(str(tmp_path), {})
     orders = [{"city": "Nice", "sum": number} for number in range(23)]
@@ -237,7 +237,7 @@ def test_a_table_of_many_calls_has_few_objects(
 
 
 def test_what_cannot_work_is_said_at_once(tmp_path: Path) -> None:
-    """An invalid location and a transform are rejected. An unavailable store makes records wait."""
+    """Bad locations and transforms are rejected, and an unavailable store raises Busy."""
     with pytest.raises(DefinitionError, match="not a valid location for a Delta table"):
         DeltaDatabase("nowhere://at/all")
     with pytest.raises(DefinitionError, match="DeltaDestination can only be used by sinks"):

@@ -104,7 +104,7 @@ def test_a_table_that_is_recreated_during_a_call_makes_the_record_wait(place):
 
 @pytest.mark.parametrize("columns", ["nn", "ab"], ids=["one stage", "two stages"])
 def test_two_creators_keep_every_row_once(place, columns, monkeypatch):
-    """Both have found no table, and enter deltalake at the same moment."""
+    """Two sinks that create the table at the same moment each write their rows once."""
     create, barrier = DeltaTable.create, Barrier(2, timeout=60)
 
     def together(*arguments, **named):

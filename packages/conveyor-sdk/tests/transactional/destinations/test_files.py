@@ -21,7 +21,7 @@ ORDERS = [{"city": "Köln", "sum": 3}, {"city": "Nice", "sum": 4}, {"city": "Kö
 
 
 def by_city(folder: Path) -> Sink:
-    """A sink with a file for each city."""
+    """Return a sink that writes one file for each city."""
 
     @sink(database=FileDatabase(folder))
     def save(orders: list[dict[str, Any]], db: Files) -> None:
@@ -38,7 +38,7 @@ def texts(folder: Path) -> dict[str, str]:
 
 
 def test_rows_stand_in_files_by_name(tmp_path: Path) -> None:
-    """Each once, though every batch comes twice and the service starts again."""
+    """Each row is written once despite duplicated batches and a restart."""
     for _ in range(2):
         run = run_pipeline(source_of(ORDERS), by_city(tmp_path / "sums"), duplicate=True)
         assert not run.dead_letters
@@ -49,7 +49,7 @@ def test_rows_stand_in_files_by_name(tmp_path: Path) -> None:
 
 
 def test_what_a_row_is_decides_what_its_line_is(tmp_path: Path) -> None:
-    """JSON, text as it is, CSV with what is missing left out; files that are there go on."""
+    """Rows are written as JSON, text or CSV, and existing files are appended to."""
     (tmp_path / "old.csv").write_text("a,b\n1,2")
 
     @sink(database=FileDatabase(tmp_path))
@@ -67,7 +67,7 @@ def test_what_a_row_is_decides_what_its_line_is(tmp_path: Path) -> None:
 
 
 def test_what_fails_has_written_nothing(tmp_path: Path) -> None:
-    """Neither a row nor a file."""
+    """A failed record leaves neither a row nor a file."""
 
     @sink(database=FileDatabase(tmp_path))
     def save(order: dict[str, Any], db: Files) -> None:
@@ -88,7 +88,7 @@ def test_what_fails_has_written_nothing(tmp_path: Path) -> None:
 
 
 class Killed(BaseException):
-    """The process is gone: nothing behind this place has happened."""
+    """Simulates the death of the process at the point where it is raised."""
 
 
 @pytest.mark.asyncio
@@ -96,7 +96,7 @@ class Killed(BaseException):
 async def test_a_process_may_die_at_every_step(
     tmp_path: Path, call_of: Callable[..., bytes], monkeypatch: pytest.MonkeyPatch, moment: int
 ) -> None:
-    """In the middle of each write, and around the commit; all other rows are untouched."""
+    """A crash during a write or around the commit loses and duplicates no row."""
 
     def numbers() -> Sink:
         @sink(database=FileDatabase(tmp_path))
@@ -140,9 +140,7 @@ async def test_a_process_may_die_at_every_step(
 
 
 def test_notes_that_were_deleted_say_nothing_of_the_files(tmp_path: Path) -> None:
-    """After a reset while a sink is running, no foreign row is truncated and no row is
-    duplicated.
-    """
+    """After the deduplication database is deleted, existing rows are not truncated."""
 
     @sink(database=FileDatabase(tmp_path))
     def save(value: int, db: Files) -> None:
@@ -160,7 +158,7 @@ def test_notes_that_were_deleted_say_nothing_of_the_files(tmp_path: Path) -> Non
 def test_a_disk_that_is_full_has_records_wait(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """They lose no attempt."""
+    """Records wait for a full disk without using an attempt."""
     write, tries = files.write_through, 0
 
     def full(path: Path, mode: str, data: bytes) -> None:

@@ -38,7 +38,7 @@ def topic(broker: str) -> str:
 
 
 def saving(servers: str, topic: str) -> Sink:
-    """Return a sink that writes its records as they are, as another process would have it."""
+    """Return a new sink that writes its records unchanged, as another process would."""
 
     @sink(database=KafkaDatabase(servers, notes=f"notes-of-{topic}"))
     def save(batch: list[Any], db: Messages) -> None:
@@ -54,7 +54,7 @@ def written(servers: str, topic: str) -> Sequence[bytes | None]:
 
 
 def test_every_message_is_there_once(broker: str, topic: str) -> None:
-    """Though each batch comes twice, and the service starts again."""
+    """Each message is written once despite duplicated batches and a restart."""
     for _ in range(2):
         run = run_pipeline(source_of(ORDERS), saving(broker, topic), duplicate=True)
         assert not run.dead_letters
@@ -66,7 +66,7 @@ def test_every_message_is_there_once(broker: str, topic: str) -> None:
 
 
 def test_a_message_has_what_its_record_has(broker: str, topic: str) -> None:
-    """Key, headers and event time; and one that can never be sent is given up alone."""
+    """Messages keep the key, headers and event time, and an unsendable one fails alone."""
     at = datetime.now(UTC).replace(microsecond=0) - timedelta(hours=1)
 
     @sink(database=KafkaDatabase(broker, notes=f"notes-of-{topic}"))
@@ -95,7 +95,7 @@ def test_a_message_has_what_its_record_has(broker: str, topic: str) -> None:
 
 
 def test_a_message_that_kafka_refuses_is_given_up_alone(broker: str, topic: str) -> None:
-    """The others of its call are written, though one transaction had them all."""
+    """A message that the broker rejects does not fail the others of its transaction."""
 
     database = KafkaDatabase(
         broker, notes=f"notes-of-{topic}", config={"message.max.bytes": 4_000_000}
@@ -114,7 +114,7 @@ def test_a_message_that_kafka_refuses_is_given_up_alone(broker: str, topic: str)
 
 
 class Killed(BaseException):
-    """The process is gone: nothing behind this place has happened."""
+    """Simulates the death of the process at the point where it is raised."""
 
 
 @pytest.mark.asyncio
@@ -126,7 +126,7 @@ async def test_a_process_may_die_around_its_commit(
     monkeypatch: pytest.MonkeyPatch,
     moment: str,
 ) -> None:
-    """What was sent and not committed is taken back; what was committed is known."""
+    """A crash before the commit rolls back, and one after it is deduplicated."""
     await saving(broker, topic).answer(SinkRequest.parse(call_of([0, 1, 2])))
     commit = module.Writer.commit
 
@@ -152,7 +152,7 @@ async def test_who_was_held_up_writes_nothing_twice(
     call_of: Callable[..., bytes],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Two processes have the stage; one sleeps within its transaction, the other one goes on."""
+    """A process that stalls in its transaction does not repeat its successor's messages."""
     monkeypatch.setattr(module, "TURN_S", (0.2, 0.2))
     meanwhile: list[Callable[[], None]] = []
 
@@ -183,7 +183,7 @@ async def test_who_was_held_up_writes_nothing_twice(
 def test_the_notes_of_a_stage_are_found_behind_an_open_transaction(
     broker: str, topic: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Of another stage, whose process has died: its notes stand in the same topic."""
+    """A new sink waits out another stage's open transaction in the deduplication topic."""
     notes, save = f"notes-of-{topic}", saving(broker, topic)
     assert not run_pipeline(source_of(range(3)), save).dead_letters
     dead = open_transaction(broker, notes, b"1", key=b"other/stage 0")
@@ -198,16 +198,14 @@ def test_the_notes_of_a_stage_are_found_behind_an_open_transaction(
 
 
 def test_notes_that_would_be_forgotten_are_refused(broker: str, topic: str) -> None:
-    """A topic that an administrator has made, or that Kafka makes by itself, is often such one."""
+    """A deduplication topic without compaction is rejected."""
     database = KafkaDatabase(broker, notes=topic)
     with pytest.raises(Busy, match=r"must have cleanup\.policy=compact"):
         database.written("default/p/save")
 
 
 def test_what_cannot_work_is_said_at_once(broker: str) -> None:
-    """An unknown property and a transform are rejected. An unavailable cluster makes records
-    wait.
-    """
+    """Unknown properties and transforms are rejected; an unavailable broker raises Busy."""
     with pytest.raises(
         DefinitionError, match='KafkaDestination: No such configuration property: "a"'
     ):

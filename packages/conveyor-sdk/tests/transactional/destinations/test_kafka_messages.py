@@ -48,7 +48,7 @@ def reading(kafka, name):
 @pytest.mark.asyncio
 @pytest.mark.parametrize("invalid", [{4}, {2, 5}, {0, 1, 7}])
 async def test_invalid_messages_in_a_batch_use_up_attempts(kafka, call_of, invalid):
-    """Busy would retry the same batch forever. A compacted topic rejects messages without keys."""
+    """Invalid messages get RETRY, because BUSY would retry the same batch forever."""
     topic = make_topic(kafka.servers, unique("keyed"), config={"cleanup.policy": "compact"})
     config = {"linger.ms": 200}  # one Kafka batch
 
@@ -130,7 +130,7 @@ def test_a_copy_of_a_topic_keeps_tombstones_and_empty_values(kafka):
 
 @pytest.mark.parametrize(("prefix", "segment_mib"), [("managed", 50), ("locked", 1024)])
 def test_the_deduplication_topic_is_created_under_a_topic_policy(kafka, prefix, segment_mib):
-    """See `kafka_topic_policy.java` of the harness."""
+    """Creation adapts to the policies in the harness's `kafka_topic_policy.java`."""
     name = unique(prefix)
     assert KafkaDatabase(kafka.servers, notes=name).written(f"default/{name}/save") == []
     client = administrator(kafka.servers)

@@ -39,7 +39,7 @@ def test_a_database_keeps_what_a_dictionary_would(target: Any, seed: int) -> Non
     for _ in range(12):
         with target.database.transaction() as transaction:
             assert isinstance(transaction, SqlTransaction)
-            call = chance.sample(new, chance.choice([1, 40, 800]))  # as if parted by their keys
+            call = chance.sample(new, chance.choice([1, 40, 800]))  # Simulate keyed routing.
             answers = {one: str(one).encode() * chance.randint(1, 20) for one in call}
             transaction.keep("p/count", answers)
             transaction.keep("p/other", answers)

@@ -59,14 +59,14 @@ class Folder:
 
 
 class Bucket(Folder):
-    """The same, by another library than the sink's."""
+    """A bucket, read with a different library than the sink uses."""
 
     def __init__(self, client: Any, prefix: str) -> None:
         self.location = f"s3://lake/{prefix}?endpoint={client.meta.endpoint_url}"
         self._client, self._prefix = client, f"{prefix}/"
         self._tags: dict[str, str] = {}
         self._contents: dict[str, bytes] = {}
-        """By their ETag, which is their digest."""
+        """Object contents by ETag, which is their digest."""
 
     def keys(self) -> list[str]:
         pages = self._client.get_paginator("list_objects_v2")
@@ -126,7 +126,7 @@ def why_they_wait(save: Sink, call: bytes) -> str:
 
 @pytest.mark.parametrize("place", ["folder", "bucket"], indirect=True)
 def test_rows_become_csv_json_lines_and_text(place: Folder) -> None:
-    """Once, though the service starts again; a record that fails has written nothing."""
+    """Rows are written once in each format, and a failed record writes nothing."""
     database = ObjectDatabase(place.location)
 
     @sink(database=database)
@@ -157,7 +157,7 @@ def test_rows_become_csv_json_lines_and_text(place: Folder) -> None:
 
 
 def test_what_no_store_would_take_fails_its_record_before_the_commit(tmp_path: Path) -> None:
-    """Afterwards it would hold up all others for ever."""
+    """Invalid names and text fail before the commit; later they would block all records."""
     bad = ["", "/a", "a/", "a//b", "../a", "a/./b", ".a", "_conveyor/a", "a\0", "a\n", "ä" * 101]
     bad.append("a/" * 400 + "b")
 
@@ -174,7 +174,7 @@ def test_what_no_store_would_take_fails_its_record_before_the_commit(tmp_path: P
 
 @contextmanager
 def dying(database: ObjectDatabase, step: int) -> Iterator[None]:
-    """Let nothing more be changed from a step on; the odd ones are behind a change."""
+    """Fail all changes from `step` on. Odd steps come just after a change."""
     steps, store = iter(range(100)), database._store
 
     def mortal(change: Callable[..., object]) -> Callable[..., object]:
@@ -198,12 +198,10 @@ def dying(database: ObjectDatabase, step: int) -> Iterator[None]:
 def test_a_death_at_any_step_shows_nothing_that_is_taken_back(
     place: Folder, call_of: CallOf, restarts: bool
 ) -> None:
-    """A store that fails there loses nothing: records are redelivered with others, and no orphan
-    stays.
-    """
+    """A store failure at any step loses no row, exposes none early and leaves no orphan."""
     database = ObjectDatabase(place.location)
     save = saving(database)
-    for step in range(12):  # two objects are staged, one manifest is replaced, two are moved
+    for step in range(12):  # Each call stages two objects, commits and moves both.
         first = 4 * step
         with dying(database, step):
             failed = failures(save, call_of([first, first + 1, first + 2]))
@@ -223,7 +221,7 @@ def test_a_death_at_any_step_shows_nothing_that_is_taken_back(
 @pytest.mark.parametrize("before", [0, 1])
 @pytest.mark.parametrize("until", ["write", "replace", "move"])
 def test_a_zombie_adds_nothing(place: Folder, call_of: CallOf, before: int, until: str) -> None:
-    """It is held up before a step of the first commit, or a later one, while another goes on."""
+    """A process that stalls at any step of a commit does not repeat its successor's rows."""
     database, successor = ObjectDatabase(place.location), saving(ObjectDatabase(place.location))
     zombie, step = saving(database), getattr(database._store, until)
     assert not failures(zombie, call_of(range(before)))
@@ -235,7 +233,7 @@ def test_a_zombie_adds_nothing(place: Folder, call_of: CallOf, before: int, unti
         return step(*arguments)
 
     setattr(database._store, until, held_up)
-    if until == "move":  # it has committed
+    if until == "move":  # The zombie has already committed.
         assert not failures(zombie, call_of([1, 2]))
     else:
         assert "another process has written" in why_they_wait(zombie, call_of([1, 2]))
@@ -248,7 +246,7 @@ def test_a_zombie_adds_nothing(place: Folder, call_of: CallOf, before: int, unti
 def test_a_put_that_is_repeated_and_finds_itself_loses_nothing(
     place: Folder, call_of: CallOf
 ) -> None:
-    """The first response was lost, and the second says that another process has committed."""
+    """No row is lost when a retried put conflicts with its own first attempt."""
     database = ObjectDatabase(place.location)
     save, replace = saving(database), database._store.replace
     database._store.replace = lambda *arguments: replace(*arguments) and replace(*arguments)
@@ -258,7 +256,7 @@ def test_a_put_that_is_repeated_and_finds_itself_loses_nothing(
 
 
 def test_what_may_still_be_committed_is_no_orphan(place: Folder, call_of: CallOf) -> None:
-    """Another process begins, and tidies, between the staging and the commit."""
+    """Another process's cleanup spares staged objects that can still be committed."""
     database = ObjectDatabase(place.location)
     save, replace = saving(database), database._store.replace
     assert not failures(save, call_of([0]))
@@ -275,7 +273,7 @@ def test_what_may_still_be_committed_is_no_orphan(place: Folder, call_of: CallOf
 def test_a_place_has_a_name_and_another_one_gets_no_rows(
     place: Folder, tmp_path: Path, call_of: CallOf
 ) -> None:
-    """The name stands in the manifest, before the first row and after it."""
+    """The manifest stores the database name, and another location rejects calls for it."""
 
     def name() -> str:
         database = ObjectDatabase(place.location)
@@ -291,7 +289,7 @@ def test_a_place_has_a_name_and_another_one_gets_no_rows(
 
 
 def test_objects_that_a_reader_has_taken_away_stay_away(tmp_path: Path, call_of: CallOf) -> None:
-    """Their directories are included."""
+    """Objects and directories that a reader has deleted are not written again."""
     assert not failures(saving(ObjectDatabase(tmp_path)), call_of([0]))
     (taken,) = tmp_path.glob("0/*")
     taken.unlink()
@@ -305,7 +303,7 @@ def test_objects_that_a_reader_has_taken_away_stay_away(tmp_path: Path, call_of:
 def test_the_manifest_does_not_grow(
     tmp_path: Path, call_of: CallOf, monkeypatch: pytest.MonkeyPatch, calls: int
 ) -> None:
-    """Though every second record is filtered on its way. What a zombie has left goes, too."""
+    """The manifest stays small despite filtered records, and a zombie's files are removed."""
     monkeypatch.setattr(os, "fsync", lambda _: None)
     save, own = saving(ObjectDatabase(tmp_path)), tmp_path / "_conveyor"
     largest = 0
@@ -322,7 +320,7 @@ def test_the_manifest_does_not_grow(
 def test_records_wait_for_a_manifest_that_is_damaged_or_locked(
     tmp_path: Path, call_of: CallOf, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """And say why."""
+    """Records wait, with the reason, while the manifest is corrupt or locked."""
     save, manifest = saving(ObjectDatabase(tmp_path)), tmp_path / "_conveyor" / "manifest"
     assert not failures(save, call_of([0]))
     good = manifest.read_bytes()
@@ -339,7 +337,7 @@ def test_records_wait_for_a_manifest_that_is_damaged_or_locked(
 
 @pytest.mark.parametrize("ignored", ["If-None-Match", "If-Match"])
 def test_a_server_without_conditional_writes_gets_no_commit(call_of: CallOf, ignored: str) -> None:
-    """Some take the header and do not look at it. This one also drops each such put once."""
+    """A server that ignores conditional headers is detected, even if it drops some puts."""
     puts: list[str] = []
 
     class Careless(BaseHTTPRequestHandler):
@@ -373,7 +371,7 @@ def test_a_server_without_conditional_writes_gets_no_commit(call_of: CallOf, ign
 
 @pytest.mark.long
 def test_records_wait_for_a_bucket_that_is_missing(bucket: dict[str, str], call_of: CallOf) -> None:
-    """It is not taken for an empty one."""
+    """A missing bucket is not mistaken for an empty one."""
     save = saving(ObjectDatabase(f"s3://missing?endpoint={bucket['AWS_ENDPOINT_URL']}"))
     assert "the bucket does not exist" in why_they_wait(save, call_of([0]))
 
@@ -381,7 +379,7 @@ def test_records_wait_for_a_bucket_that_is_missing(bucket: dict[str, str], call_
 def test_what_cannot_work_is_refused_at_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nothing is connected for it, and no secret is repeated."""
+    """Invalid locations are rejected without connecting or revealing a secret."""
     for name in CREDENTIALS:
         monkeypatch.delenv(name)
     for name in ("AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"):
@@ -422,7 +420,7 @@ sys.exit(bool(run.dead_letters))
 @pytest.mark.long
 @pytest.mark.timeout(300)
 def test_a_reader_beside_writers_that_are_killed_and_frozen(place: Folder) -> None:
-    """Real processes. What the reader has seen once is whole, is there once, and stays."""
+    """Under real kills and freezes, visible objects are complete, unique and permanent."""
     seen: dict[str, bytes] = {}
     is_over = Event()
 
@@ -436,7 +434,7 @@ def test_a_reader_beside_writers_that_are_killed_and_frozen(place: Folder) -> No
             seen.update({key: place.read(key) for key in keys - seen.keys()})
 
     def writer(end: int) -> subprocess.Popen[bytes]:
-        """Start one some records before the first that is missing; wait for its second call."""
+        """Start a writer just before the first missing record; wait for its second call."""
         known = set(numbers())
         first = max(0, min(set(range(len(known) + 1)) - known) - 20)
         command = [sys.executable, "-c", WRITER, place.location, str(first), str(end)]

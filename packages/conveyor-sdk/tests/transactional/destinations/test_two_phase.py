@@ -32,7 +32,7 @@ from conveyor_sdk.wire import record_pb2, sink_pb2
 
 
 class Killed(BaseException):
-    """Ends a call where it stands, as the death of its process does: nothing is tidied up."""
+    """Aborts a call without cleanup, as the death of its process would."""
 
 
 class TellingFiles(StagedFiles):
@@ -56,7 +56,7 @@ def failures_of(export: Sink, call: bytes) -> Sequence[record_pb2.Failure]:
 
 
 def once_at(step: str, harm: Callable[[], object]) -> Callable[[str], None]:
-    """Return what does harm when a step is reached for the first time."""
+    """Return a callback that runs `harm` the first time that `step` is reached."""
     left = [step]
 
     def reach(reached: str) -> None:
@@ -85,13 +85,13 @@ def files(tmp_path: Path) -> StagedFiles:
 
 @pytest.fixture
 def server(postgresql: str, request: pytest.FixtureRequest) -> str:
-    """An empty database of PostgreSQL."""
+    """An empty PostgreSQL database."""
     return make_database(postgresql, f"t{abs(hash(request.node.nodeid))}")
 
 
 @pytest.fixture
 def opened() -> Iterator[list[Any]]:
-    """Databases that are closed in the end."""
+    """A list of databases to close at teardown."""
     databases: list[Any] = []
     yield databases
     for one in databases:
@@ -119,7 +119,7 @@ def test_a_mark_at_a_record_that_is_not_written_yet_fails_nothing(
 def test_two_deaths_in_a_row_at_any_steps_lose_and_repeat_nothing(
     target: Any, tmp_path: Path, call_of: Any
 ) -> None:
-    """The second process dies while it ends what the first has left. Each gets other calls."""
+    """A second crash, during recovery from the first, loses and duplicates no row."""
     for number, steps in enumerate(product(STEPS, STEPS), 1):
         files = StagedFiles(tmp_path / str(number))
         for step, end in zip(steps, (3, 5), strict=True):
@@ -137,7 +137,7 @@ def test_two_deaths_in_a_row_at_any_steps_lose_and_repeat_nothing(
 def test_records_wait_until_what_was_decided_is_committed(
     target: Any, files: StagedFiles, call_of: Any
 ) -> None:
-    """Their note is there, and still they are not said to be written; nor do they lose attempts."""
+    """Records get BUSY until the destination commits, although the decision is stored."""
     export = exporting(files, target.database)
     for _ in range(2):
         files.reach = once_at("decided", raising(OSError("the warehouse is unavailable")))
@@ -154,7 +154,7 @@ def test_records_wait_until_what_was_decided_is_committed(
 def test_rows_that_the_target_has_given_up_are_written_again(
     target: Any, tmp_path: Path, call_of: Any, is_killed: bool
 ) -> None:
-    """Whether the call that has prepared them lives to see it or not."""
+    """Rows of an expired transaction are rewritten, whether or not their call survives."""
     files = TellingFiles(tmp_path / "files")
 
     def time_out() -> None:
@@ -176,7 +176,7 @@ def test_rows_that_the_target_has_given_up_are_written_again(
 def test_records_wait_for_an_operator_where_the_target_cannot_tell(
     target: Any, files: StagedFiles, call_of: Any, committed: bool
 ) -> None:
-    """A token that is gone after its time was committed just before a crash, or given up."""
+    """An operator must resolve a missing token that may have been committed or expired."""
     export = exporting(files, target.database, prepared_timeout="1ms")
     files.reach = once_at("committed" if committed else "decided", raising(Killed()))
     assert failures_of(export, call_of(range(2)))
@@ -218,7 +218,7 @@ def test_what_the_target_refuses_is_aborted_at_once(
 def test_tokens_of_others_are_left_alone(
     target: Any, files: StagedFiles, tmp_path: Path, call_of: Any, opened: list[Any]
 ) -> None:
-    """Those of another program, and those that another database has decided."""
+    """Recovery ignores the tokens of other programs and of other decision databases."""
     files.prepare("of-somebody-else", ["theirs"])
     opened.append(SqliteDatabase(tmp_path / "others.sqlite"))
     other = exporting(files, opened[0])
@@ -233,9 +233,7 @@ def test_tokens_of_others_are_left_alone(
 def test_one_that_has_lost_its_lock_harms_nobody(
     step: str, server: str, tmp_path: Path, call_of: Any, opened: list[Any]
 ) -> None:
-    """One process stalls at a step and loses its connection. Another decides, and the first
-    resumes.
-    """
+    """A process that stalls, loses its lock and resumes does not disturb its successor."""
     opened += [PostgresDatabase(server), PostgresDatabase(server)]
     files = StagedFiles(tmp_path, once_at("decided", raising(Killed())))
     successor = exporting(files, opened[0])
@@ -251,7 +249,7 @@ def test_one_that_has_lost_its_lock_harms_nobody(
 
     class Late(StagedFiles):
         def prepared(self) -> list[str]:
-            self.reach("listed")  # so that its list has the token of the other one
+            self.reach("listed")  # The list will then include the successor's token.
             return super().prepared()
 
     zombie = exporting(Late(tmp_path, once_at(step, replaced)), opened[1])

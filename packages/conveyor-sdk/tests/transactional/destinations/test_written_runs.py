@@ -18,17 +18,17 @@ from conveyor_sdk.destinations.deduplication.written_runs import (
 )
 
 BASES = (1 << 100, (1 << 100) + (1 << 70), (1 << 126) - 1)
-"""Of three partitions."""
+"""The base record IDs of three partitions."""
 
 
 class Written:
-    """What a database keeps."""
+    """A model of the deduplication records in a database."""
 
     def __init__(self) -> None:
         self.runs: dict[int, int] = {}
 
     def near(self, lineages: list[int]) -> list[Run]:
-        """The runs that are looked at for a call."""
+        """Return the runs that a call with these record IDs reads."""
         ranges = list(neighbourhoods(lineages))
         return [
             Run(first, self.runs[first])
@@ -37,7 +37,7 @@ class Written:
         ]
 
     def write(self, lineages: list[int], marks: list[int]) -> set[int]:
-        """Write what is not written; return it."""
+        """Write the records that are not yet written, and return their IDs."""
         near = self.near([*lineages, *marks])
         fresh = [lineages[place] for place in unwritten(near, lineages)]
         changes = merged(near, [*runs_of(fresh), *below(marks)])
@@ -61,7 +61,7 @@ calls = st.lists(
 def test_each_record_is_written_once_and_none_below_a_mark(
     made: list[tuple[int, list[int], int, list[int], int]],
 ) -> None:
-    """In any order, with any gaps, several partitions in a call, marks that go back or ahead."""
+    """Deduplication is exact for any order, gaps, mix of partitions and commit marks."""
     written, known, stable = Written(), set[int](), dict.fromkeys(BASES, 0)
     for base, some, other, more, mark in made:
         lineages = [base + offset for offset in some] + [other + offset for offset in more]
@@ -78,7 +78,7 @@ def test_each_record_is_written_once_and_none_below_a_mark(
 
 
 def test_marks_leave_one_run_of_a_partition() -> None:
-    """However many records were filtered on their way."""
+    """Commit marks leave one run per partition, however many records were filtered."""
     written = Written()
     for offset in range(0, 100_000, 1_000):
         lineages = [BASES[0] + one for one in range(offset, offset + 1_000, 3)]

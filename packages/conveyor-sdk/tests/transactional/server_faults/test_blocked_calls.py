@@ -1,4 +1,4 @@
-"""A call that its database blocks beyond the deadline is answered with the cause, as busy."""
+"""A call that its database blocks beyond the deadline gets BUSY with the cause."""
 
 import asyncio
 import sqlite3
@@ -28,7 +28,7 @@ def request_of(*numbers, timeout_ms=0):
 
 
 async def check_blocked_call(database, locker, concurrency, cause):
-    """`locker` has locked the table `numbers`; no timeout is configured in the database."""
+    """Check a call while `locker` locks `numbers` and the database has no timeout."""
 
     @sink(database=database, concurrency=concurrency)
     def save(numbers: list[int], db):

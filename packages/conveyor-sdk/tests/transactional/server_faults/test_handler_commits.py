@@ -81,7 +81,7 @@ def test_every_way_is_rejected_and_spares_the_other_records(site, call, declare)
     database = site.database()
     for index, way in enumerate(WAYS):
         if way is raise_rollback and declare is transform:
-            continue  # there it is an exception like any other
+            continue  # A transform treats it like any other exception.
         first = 100 + 10 * index
         failures = call(ending(declare, database, way), [first + 1, first + 2, first + 3])
         assert failures == {first + 2: "RETRY"}, index
@@ -112,7 +112,7 @@ def test_statements_that_only_look_alike_run(site, saver, call):
 
 @pytest.mark.parametrize("standard", [True, False])
 def test_random_text_is_judged_as_the_server_does(direct, standard):
-    """The text runs in a transaction; it has ended that if the transaction ID changes."""
+    """The scanner flags exactly the statements that change the server's transaction ID."""
     choices, server = random.Random(7), direct.admin
     server.execute(f"SET standard_conforming_strings = {standard}")
     pieces = ["'", "E'", "\\", "''", '"', "$$", "$a$", "/*", "*/", "--", "\n", " ", ";", ";END;"]
@@ -124,7 +124,7 @@ def test_random_text_is_judged_as_the_server_does(direct, standard):
         text = f"SELECT {opening}{inner}{closing};{choices.choice(statements)}".encode()
         before = server.execute("BEGIN; SELECT txid_current()")
         before.nextset()
-        with suppress(psycopg.Error):  # invalid text does not run
+        with suppress(psycopg.Error):  # Invalid text does not run.
             server.execute(text, prepare=False)
             has_ended = server.execute("SELECT txid_current()").fetchone() != before.fetchone()
             found = may_end_transaction(text) and ending_statement(text, standard_strings=standard)

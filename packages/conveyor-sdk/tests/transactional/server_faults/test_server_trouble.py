@@ -1,4 +1,4 @@
-"""Trouble in PostgreSQL makes records wait; only their own content uses attempts."""
+"""PostgreSQL faults make records wait; only errors in their content use attempts."""
 
 import errno
 import signal
@@ -56,7 +56,7 @@ def wait_for(connection, query):
     ("error", "kind"), [(KeyError("total"), "RETRY"), (Reject("no total"), "REJECT")]
 )
 def test_an_exception_inside_copy_is_the_fault_of_its_record(direct, call, error, kind):
-    """The server reports the cancelled COPY with the code of a statement timeout."""
+    """An exception in COPY fails its record, though the server reports a timeout's code."""
 
     @sink(database=direct.database())
     def save(n: int, db):
@@ -71,7 +71,7 @@ def test_an_exception_inside_copy_is_the_fault_of_its_record(direct, call, error
 
 
 def test_a_binary_value_of_the_wrong_width_is_the_fault_of_its_record(direct, call):
-    """The server reports it as a protocol violation, in the class of connection failures."""
+    """A wrong binary width fails its record, though the server reports a protocol error."""
 
     @sink(database=direct.database())
     def save(n: int, db):
