@@ -1,4 +1,4 @@
-"""Values to payloads and back, positions, and the errors on the way."""
+"""Encoding and decoding of values and positions, and their errors."""
 
 from __future__ import annotations
 
@@ -47,13 +47,13 @@ class Order:
 
 @given(JSON.filter(lambda value: isinstance(value, dict | list | int | float)))
 def test_json_values_come_back(value):
-    """decode(encode(value)) == value for everything that JSON can say."""
+    """decode(encode(value)) == value for every JSON value."""
     assert decode_json(encode(value)) == value
 
 
 @given(st.binary(max_size=40))
 def test_payloads_that_are_not_json_are_refused_and_nothing_else_happens(payload):
-    """Whatever the bytes, the answer is a value or CodecError."""
+    """Arbitrary bytes decode to a value or raise CodecError."""
     try:
         decode_json(payload)
     except CodecError as error:
@@ -61,7 +61,7 @@ def test_payloads_that_are_not_json_are_refused_and_nothing_else_happens(payload
 
 
 def test_bytes_and_text_are_left_alone():
-    """They are payloads already."""
+    """Bytes and strings are payloads as they are, without JSON encoding."""
     assert encode(b"\xff") == b"\xff"
     assert encode("é") == "é".encode()
     assert codec_for(bytes)(b"\xff") == b"\xff"
@@ -71,7 +71,7 @@ def test_bytes_and_text_are_left_alone():
 
 
 def test_dataclasses_are_json_objects():
-    """Unknown and missing fields are refused by name."""
+    """Unknown and missing dataclass fields are rejected by name."""
     codec = codec_for(Order)
     assert codec(encode(Order(2, 3.5))) == Order(2, 3.5)
     assert encode([Order(1)]) == b'[{"quantity":1,"price":1.0}]'
@@ -98,7 +98,6 @@ def test_dataclasses_are_json_objects():
     ],
 )
 def test_hints_choose_the_value(hint, payload, value):
-    """A hint is a promise about the type."""
     assert codec_for(hint)(payload) == value
 
 
@@ -111,19 +110,19 @@ def test_other_types_than_hinted_are_refused(hint, payload):
 
 @pytest.mark.parametrize("value", [None, float("nan"), {"a": object()}, object()])
 def test_values_without_a_payload_are_refused(value):
-    """NaN is not JSON, None is not a record."""
+    """None, NaN and arbitrary objects cannot be encoded."""
     with pytest.raises(CodecError):
         encode(value)
 
 
 def test_nan_in_a_payload_is_refused():
-    """What encode refuses, decode refuses."""
+    """Decoding rejects NaN, as encoding does."""
     with pytest.raises(CodecError, match="NaN is not a JSON value"):
         decode_json(b"[NaN]")
 
 
 def test_endless_nesting_is_refused():
-    """Deep payloads end in an error, not in a crash."""
+    """Deep nesting raises CodecError instead of crashing."""
     with pytest.raises(CodecError):
         decode_json(b"[" * 100_000)
     deep: list[Any] = []
@@ -134,14 +133,14 @@ def test_endless_nesting_is_refused():
 
 
 def test_a_kind_of_bytes_is_its_bytes():
-    """Like those of numpy; the payload itself is of no other type."""
+    """A subclass of bytes is encoded as plain bytes."""
     kind = type("Kind", (bytes,), {})
     assert type(encode(kind(b"a"))) is bytes
     assert run_pipeline(source_of([kind(b"a"), bytearray(b"b")])).written == [b"a", b"b"]
 
 
 def test_records_carry_their_metadata():
-    """They come back as they were; the event time keeps its moment."""
+    """Metadata survives a round trip, and the event time keeps its instant."""
     moment = datetime(2013, 1, 1, 12, tzinfo=timezone(timedelta(hours=-5)))
     record = Record({"a": 1}, key=b"k", type="t", headers={"h": "v"}, event_time=moment)
     assert to_wire(record).SerializeToString() == b'\n\x07{"a":1}' + other_fields(record)
@@ -177,7 +176,7 @@ def test_opaque_positions_come_back_as_they_were(position):
 
 
 def test_positions_have_bounds():
-    """None, long ones and foreign bytes are refused."""
+    """None, oversized positions and foreign bytes are rejected."""
     positions = OpaquePositions()
     with pytest.raises(CodecError, match="None is not a valid position"):
         positions.encode(None)
@@ -190,7 +189,7 @@ def test_positions_have_bounds():
 
 @given(st.integers(0, OFFSET_MAX))
 def test_a_stable_offset_travels_as_the_next_one(offset):
-    """8 bytes big-endian, so positions sort like offsets."""
+    """An offset is stored as its successor in 8 big-endian bytes, so positions sort."""
     stable = StableOffsets()
     data = stable.encode(offset)
     assert len(data) == 8
@@ -200,13 +199,13 @@ def test_a_stable_offset_travels_as_the_next_one(offset):
 
 @pytest.mark.parametrize("position", [-1, OFFSET_MAX + 1, 1.0, "1", True, None, b"1"])
 def test_offsets_are_integers(position):
-    """Anything else with stable_offsets is refused."""
+    """With `stable_offsets`, any position but an integer in range is rejected."""
     with pytest.raises(CodecError, match="an integer from 0 to"):
         StableOffsets().encode(position)
 
 
 def test_a_foreign_stable_position_is_refused():
-    """A position that was committed before stable_offsets was switched on says so."""
+    """A position committed before `stable_offsets` was enabled is rejected with the cause."""
     with pytest.raises(CodecError, match="switched on after"):
         StableOffsets().decode(b"j[1]")
 
@@ -224,14 +223,14 @@ def test_a_foreign_stable_position_is_refused():
     ],
 )
 def test_the_field_that_has_no_form_is_named(value, reason):
-    """Wherever it is in the value."""
+    """The error gives the path of the unencodable field at any depth."""
     with pytest.raises(CodecError) as raised:
         encode(value)
     assert str(raised.value).startswith(reason)
 
 
 def test_a_value_in_itself_is_refused():
-    """It has no end."""
+    """A self-referential value is rejected."""
     endless: dict[str, Any] = {}
     endless["next"] = [endless]
     with pytest.raises(CodecError, match=r"^next\[0\]: the value contains itself"):
@@ -265,17 +264,17 @@ class Invoice(BaseModel):
     ],
 )
 def test_what_people_yield_has_a_form(value, payload):
-    """The table of the README."""
+    """Common Python types have their documented JSON forms."""
     assert encode(value).decode() == payload
 
 
 def test_whole_buffers_are_payloads_like_bytes():
-    """Database drivers return them."""
+    """bytearray and memoryview, which database drivers return, are encoded like bytes."""
     assert encode(bytearray(b"\xff")) == encode(memoryview(b"\xff")) == b"\xff"
 
 
 def test_rows_of_a_database_are_objects():
-    """As the driver of the standard library gives them."""
+    """A `sqlite3.Row` is encoded as a JSON object."""
     with contextlib.closing(sqlite3.connect(":memory:")) as connection:
         connection.row_factory = sqlite3.Row
         row = connection.execute("select 1 as id, 'Ada' as name").fetchone()
@@ -298,7 +297,7 @@ class Shy:
     ],
 )
 def test_any_value_can_be_shown_in_a_few_words(value, text):
-    """A dead letter shows it, whatever it is and however large."""
+    """Any value, however large or broken, has a short description for its dead letter."""
     shown = depicted(value)
     assert shown.startswith(text)
     assert len(shown) <= 1000
@@ -313,7 +312,7 @@ def test_any_value_can_be_shown_in_a_few_words(value, text):
     ),
 )
 def test_payloads_read_at_once_are_what_each_is_alone(hint: object, payloads: list[bytes]) -> None:
-    """And where any is refused, they are left to the codec, which says why."""
+    """Batch decoding equals single decoding, and returns None if any payload is invalid."""
     codec = codec_for(hint)
     assert codec is not None
     try:

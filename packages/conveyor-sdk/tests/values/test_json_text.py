@@ -59,7 +59,7 @@ VALUES = st.recursive(
 
 
 def outcome(work: Callable[[], object]) -> object:
-    """What came of it, errors too."""
+    """Return the result's repr, or the type and message of the error."""
     try:
         return repr(work())
     except (TypeError, ValueError, RecursionError) as error:
@@ -67,7 +67,7 @@ def outcome(work: Callable[[], object]) -> object:
 
 
 def alone(work: Callable[[], object]) -> object:
-    """The same with the standard library alone."""
+    """Return the outcome with only the standard library."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(json_text, "orjson", None)
         return outcome(work)

@@ -84,7 +84,7 @@ def order(**changes: Any) -> Order:
 
 
 def test_a_dataclass_comes_back_with_its_fields() -> None:
-    """Over the real messages, nested ones included."""
+    """A dataclass with nested fields survives a pipeline."""
     written = []
 
     @sink
@@ -115,7 +115,7 @@ def test_a_dataclass_comes_back_with_its_fields() -> None:
     ],
 )
 def test_a_whole_value_may_have_such_a_type(hint: Any, value: object) -> None:
-    """As a field may."""
+    """Types that are supported as fields are also supported as whole values."""
     codec = codec_for(hint)
     assert codec is not None
     assert codec(encode(value)) == value
@@ -131,7 +131,7 @@ def test_a_whole_value_may_have_such_a_type(hint: Any, value: object) -> None:
     ],
 )
 def test_a_field_that_does_not_fit_is_named(payload: bytes, reason: str) -> None:
-    """And what stands there."""
+    """The error names the mismatched field and its value."""
     codec = codec_for(Line)
     assert codec is not None
     with pytest.raises(CodecError) as raised:
@@ -140,7 +140,7 @@ def test_a_field_that_does_not_fit_is_named(payload: bytes, reason: str) -> None
 
 
 def test_null_is_none_and_numbers_are_exact() -> None:
-    """JSON of other languages has numbers for prices, and null for what is missing."""
+    """A JSON number converts exactly to Decimal, and null converts to None."""
     codec = codec_for(Line)
     assert codec is not None
     assert codec(b'{"price":0.1}') == Line(Decimal("0.1"))
@@ -148,7 +148,7 @@ def test_null_is_none_and_numbers_are_exact() -> None:
 
 
 def test_hints_for_type_checkers_alone_do_not_hide_the_others() -> None:
-    """The field keeps its JSON value."""
+    """A field with an unresolvable hint keeps its JSON value, and the others are converted."""
 
     @dataclass
     class Checked:

@@ -28,7 +28,7 @@ def seen_so_far(word: str, state: State) -> int:
 async def test_the_next_process_finds_the_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call_of: Any, named: str
 ) -> None:
-    """The state is in the working directory, or in the directory that the variable names."""
+    """State persists in the working directory, or in the one that CONVEYOR_STATE names."""
     (tmp_path / named).mkdir(exist_ok=True)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("CONVEYOR_STATE", named)
@@ -43,7 +43,7 @@ async def test_the_next_process_finds_the_state(
 
 
 def test_the_variable_names_a_folder_or_postgresql(tmp_path: Path) -> None:
-    """Anything else is refused, without its password."""
+    """Any other value of CONVEYOR_STATE is rejected without revealing its password."""
     found = default_database("count", {"CONVEYOR_STATE": " Postgres://me@127.0.0.1/shop\n"})
     assert isinstance(found, PostgresDatabase)
     for place in (str(tmp_path / "missing"), "mysql://me:secret@127.0.0.1/shop"):
@@ -55,7 +55,7 @@ def test_the_variable_names_a_folder_or_postgresql(tmp_path: Path) -> None:
 
 
 def test_a_test_has_a_temporary_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each run begins with nothing, and the real state is not touched."""
+    """Each `run_pipeline` starts with empty state and leaves the real state untouched."""
     monkeypatch.setenv("CONVEYOR_STATE", str(tmp_path))
     counted = transform(seen_so_far)
     assert run_pipeline(source_of(["a", "b"]), counted, crashes=0.5).written == [1, 2]
@@ -64,7 +64,7 @@ def test_a_test_has_a_temporary_one(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 
 
 def test_a_value_may_be_called_state() -> None:
-    """Where it is the only parameter."""
+    """A handler's only parameter is the value, even if it is named `state`."""
 
     @transform
     def shout(state: str) -> str:

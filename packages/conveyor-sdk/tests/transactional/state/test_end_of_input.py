@@ -64,7 +64,7 @@ def run(records: list[Record[object]], *stages: Transform, batch: int = 1_000) -
 
 @pytest.mark.parametrize("batch", [1, 1_000])
 def test_the_last_windows_are_given_out_however_many_they_are(target: Any, batch: int) -> None:
-    """Each once, though everything comes twice; with a large batch all of them are the last."""
+    """Every remaining window is emitted once at the end of input, despite duplicates."""
     done = run(days(1), counting(target, "1h", most=5), batch=batch)
     assert [one["from"] for one in done.written] == [f"01 {hour:02}" for hour in range(24)]
     assert done.filtered == (24 if batch > 1 else done.filtered)
@@ -72,14 +72,14 @@ def test_the_last_windows_are_given_out_however_many_they_are(target: Any, batch
 
 @pytest.mark.parametrize("batch", [7, 1_000])
 def test_a_later_stage_has_its_turn_after_an_earlier_one(target: Any, batch: int) -> None:
-    """What comes of a window there is not late here, whenever it was closed."""
+    """An upstream stage's window outputs are never late at the downstream stage."""
     stages = counting(target, "1h", most=10), counting(target, "1d")
     done = run(days(3), *stages, batch=batch)
     assert done.written == [{"from": f"0{day} 00", "n": 24} for day in (1, 2, 3)]
 
 
 def test_a_later_stage_hears_how_far_windows_are_given_out(target: Any) -> None:
-    """Those that a record does not look at hold it, too; where there are none nothing does."""
+    """Open windows hold back the downstream watermark, even in calls that ignore them."""
 
     @transform(database=target.database)
     def some(record: Record[dict[str, Any]], state: State) -> Record[dict[str, Any]]:
@@ -105,7 +105,7 @@ def test_a_later_stage_hears_how_far_windows_are_given_out(target: Any) -> None:
 
 
 def test_what_is_read_again_has_windows_again(target: Any) -> None:
-    """Also while no watermark is known, as at the beginning. Here only the last record is new."""
+    """On a second run, a new record reopens its window while no watermark is known."""
     count = counting(target, "1d")
     assert run(days(1), count).written == [{"from": "01 00", "n": 24}]
     more = Record({"n": 2}, event_time=FIRST)
@@ -114,7 +114,7 @@ def test_what_is_read_again_has_windows_again(target: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_a_record_after_the_end_is_late(target: Any, call_of: Any) -> None:
-    """Sidecars give it the highest watermark; what is kept for a while is still there."""
+    """At the highest watermark, windows are closed but values with a TTL remain."""
 
     @transform(database=target.database)
     def look(number: int, state: State) -> list[object]:
@@ -136,7 +136,7 @@ async def test_a_record_after_the_end_is_late(target: Any, call_of: Any) -> None
 async def told(
     service: Transform, limit: CallTime = NO_LIMIT, number: int = 0
 ) -> transform_pb2.TransformResponse:
-    """Return what a stage of `run_pipeline` answers when a sidecar tells it of the end."""
+    """Return the response of a `run_pipeline` stage to an end-of-input record."""
     body = end_of_input(None)
     origin = Origin(PIPELINE, service.name, "0", term=0)
     frame = from_records(body, write_u32([len(body)]), origin, [number])
@@ -147,7 +147,7 @@ async def told(
 
 @pytest.mark.asyncio
 async def test_what_is_left_is_as_old_as_its_windows(target: Any) -> None:
-    """Where nobody knows how far event time has come, as with a source that is read in a moment."""
+    """End-of-input outputs get their windows' event times, even without a watermark."""
 
     @transform(database=target.database)
     def count(record: Record[object], state: State) -> None:
@@ -170,7 +170,7 @@ async def test_what_is_left_is_as_old_as_its_windows(target: Any) -> None:
 async def test_windows_that_give_out_nothing_may_take_several_calls(
     target: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A single call would exceed its timeout, and all its work would be repeated."""
+    """Draining windows spans several calls, so that no call exceeds its timeout."""
     clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
     monkeypatch.setattr("conveyor_sdk.handlers.calls.call_time.time", clock)
 
@@ -196,7 +196,7 @@ async def test_windows_that_give_out_nothing_may_take_several_calls(
 
 
 def test_other_things_can_be_given_out_once(target: Any) -> None:
-    """Such as sums; a failure costs nothing, and there is no end where reading was cut short."""
+    """`at_end` emits totals once, is retried on failure, and does not run on a partial read."""
     tries: list[int] = []
 
     @transform(database=target.database)
@@ -216,7 +216,7 @@ def test_other_things_can_be_given_out_once(target: Any) -> None:
 
 
 def test_functions_that_cannot_be_called_are_refused(tmp_path: Path) -> None:
-    """Where they are declared."""
+    """The decorator rejects an invalid `at_end` function."""
 
     @transform
     def forgets(record: dict[str, int]) -> None: ...

@@ -130,7 +130,7 @@ def test_a_window_that_the_new_code_cannot_read(target):
 
 
 def test_windows_that_close_together_fail_and_return_together(target):
-    """A ranking without one of its keys would be wrong."""
+    """With `together=True`, one failing window fails all, so no ranking is incomplete."""
     records = [at(0, 1, "a"), at(0, 0, "b"), at(1, 1, "a")]
     done = run(records, windowed(share, target.database, together=True))
     assert (done.written, len(done.dead_letters)) == ([["a", 100]], 1)
@@ -182,7 +182,7 @@ def waiting(emit, database):
 
 
 def test_timers_and_join_rows_return_with_the_next_record(target):
-    """The redriven timer does not replace the newer one of its key."""
+    """Redriven timers and join rows are emitted, and a newer timer of the key survives."""
     records = [at(0, 0, "a", "order"), at(1, 1, "b", "order"), at(1, 1, "c", "order")]
     done = run([*records, at(1, 2, "a", "order")], waiting(lambda n: 2 // n, target.database))
     assert [one.reason.partition(" at ")[0] for one in done.dead_letters] == [
@@ -240,7 +240,7 @@ def test_a_dead_letter_of_another_database_stays_one():
 
 @pytest.mark.asyncio
 async def test_an_older_sidecar_gets_no_dead_letter_route(target, call_of):
-    """It would reject the whole response. The record fails instead, and the window stays."""
+    """For a sidecar without dead-letter routes, the record fails and the window is kept."""
 
     @transform(database=target.database)
     def shares(number: int, state):

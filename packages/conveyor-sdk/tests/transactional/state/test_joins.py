@@ -21,7 +21,7 @@ from conveyor_sdk.testing import run_pipeline, source_of
 NOON = datetime(2020, 1, 1, 12, tzinfo=UTC)
 SECOND = timedelta(seconds=1)
 Event = tuple[int, str, str]
-"""Second, type and key; its value is its place among all."""
+"""Second, type and key. The record's value is its index in the list."""
 
 events = st.lists(
     st.tuples(st.integers(-3, 3), st.sampled_from(["order", "payment"]), st.sampled_from("aab")),
@@ -31,7 +31,7 @@ events = st.lists(
 
 
 def records(happened: Sequence[Event]) -> list[Record]:
-    """Return them as a source gives them."""
+    """Return the events as source records."""
     return [
         Record(place, type=kind, key=key, event_time=NOON + second * SECOND)
         for place, (second, kind, key) in enumerate(happened)
@@ -69,7 +69,7 @@ def joining(
 def plain(
     happened: Sequence[Event], within: tuple[int, int], outer: str | None, since: dict[int, int]
 ) -> list[object]:
-    """Return the same by comparing each order with each payment."""
+    """Compute the expected outputs by comparing each order with each payment."""
     found: list[Any] = []
     sides: dict[str, list[tuple[int, int, str]]] = {"order": [], "payment": []}
     for place, (second, kind, key) in enumerate(happened):
@@ -104,7 +104,7 @@ def plain(
     pace=st.tuples(st.sampled_from([1, 4, 50]), st.sampled_from([1, 1_000])),
     lateness=st.sampled_from([0, 2, 6]),
 )
-@example(  # at the very end of its time, and when its partner has gone before it
+@example(  # Matches at the very end of the interval, and after the partner has expired.
     happened=[
         *[(0, "order", "a"), (0, "order", "a"), (2, "order", "b"), (2, "payment", "a")],
         *[(2, "order", "c"), (3, "payment", "c"), (4, "order", "d"), (9, "order", "d")],
@@ -122,7 +122,7 @@ def test_the_pairs_are_those_of_plain_python(
     pace: tuple[int, int],
     lateness: int,
 ) -> None:
-    """With records out of order, late, twice, and at the same moment."""
+    """The join matches the model with disordered, late, duplicate and simultaneous records."""
     batch, most = pace
     reach = within[0] * SECOND, within[1] * SECOND
     watermarks: dict[int, int] = {}
@@ -140,7 +140,7 @@ def test_the_pairs_are_those_of_plain_python(
 
 @pytest.mark.parametrize("outer", [None, "full"])
 def test_the_watermark_bounds_what_is_kept(target: Any, outer: str | None) -> None:
-    """Though no key comes again, and the input has not ended."""
+    """Join rows expire with the watermark, although their keys never recur."""
     happened = [(one, ("order", "payment")[one % 2], str(one // 2)) for one in range(750)]
     paid = joining(target, within="10s", outer=outer)
     source = source_of(records(happened))
@@ -153,7 +153,7 @@ def test_the_watermark_bounds_what_is_kept(target: Any, outer: str | None) -> No
 
 @pytest.mark.parametrize("outer", [None, "left"])
 def test_windows_behind_a_join_close_and_miss_nothing(target: Any, outer: str | None) -> None:
-    """They wait for records that may stay without a partner, and for no others."""
+    """Downstream windows wait only for join rows that may still be emitted unmatched."""
 
     @transform(database=target.database)
     def count(record: Record[object], state: State) -> Iterator[object]:
@@ -182,7 +182,7 @@ def test_windows_behind_a_join_close_and_miss_nothing(target: Any, outer: str | 
     ],
 )
 def test_mistakes_are_named(target: Any, record: Record, options: Any, reason: str) -> None:
-    """In the record's dead letter."""
+    """The dead letter names the mistake in the join's arguments or record."""
 
     @transform(database=target.database)
     def paid(record: Record[int], state: State) -> None:

@@ -1,4 +1,4 @@
-"""Values, lists and maps by key do what plain Python does, in both databases."""
+"""Keyed values, lists and maps behave like plain Python, in both databases."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from conveyor_sdk.testing import run_pipeline, source_of
 NOON = datetime(2020, 1, 1, 12, tzinfo=UTC)
 KEPT_S = 10
 Step = tuple[int, str, Any, Any, Any]
-"""Second, what is done, key, field, value."""
+"""Second, operation, key, field and value."""
 
 scripts = st.lists(
     st.tuples(
@@ -37,18 +37,18 @@ scripts = st.lists(
 
 
 def at(second: float, value: object) -> Record:
-    """Return a record of so many seconds after noon."""
+    """Return a record whose event time is `second` seconds after noon."""
     return Record(value, event_time=NOON + timedelta(seconds=second))
 
 
 def rows(target: Any) -> int:
-    """Return how many entries the table has, beside the watermark."""
+    """Return the number of state entries, excluding the watermark."""
     with target.database.transaction() as transaction:
         return transaction.execute(f"SELECT count(*) FROM {STATE} WHERE name <> ''", ())[0][0]
 
 
 def seen(items: Any, fields: Any, keys: Any, owners: Any) -> str:
-    """Return all that can be seen of a list, a map, and the keys that have such."""
+    """Return everything observable about a list, a map and their collections' keys."""
     return repr(
         [
             (list(items), len(items), bool(items), None in items),
@@ -61,7 +61,7 @@ def seen(items: Any, fields: Any, keys: Any, owners: Any) -> str:
 
 
 def plain(script: Sequence[Step], watermarks: dict[int, float], kept: float) -> list[bytes]:
-    """Return what is seen at each look; everything stands beside the second at which it ends."""
+    """Return the expected result of each read, tracking when every item expires."""
     lists: dict[Any, list[tuple[Any, float]]] = {}
     maps: dict[Any, dict[Any, tuple[Any, float]]] = {}
     found = []
@@ -96,7 +96,7 @@ def plain(script: Sequence[Step], watermarks: dict[int, float], kept: float) -> 
 def test_lists_and_maps_are_those_of_python(
     target: Any, kept: int | None, script: list[Step], batch: int, hash_of: Any
 ) -> None:
-    """With records out of order, twice, and failing; and with fields whose hashes are equal."""
+    """Lists and maps match the model despite disorder, failures and hash collisions."""
     lasting = None if kept is None else timedelta(seconds=kept)
     watermarks: dict[int, float] = {}
 
@@ -129,7 +129,7 @@ def test_lists_and_maps_are_those_of_python(
 
 
 def test_to_add_an_item_touches_no_other(target: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What is written for one more does not grow with the list or the map."""
+    """The cost of adding an item does not grow with the list or the map."""
     written: list[int] = []
     change = Entries._change
 
@@ -152,7 +152,7 @@ def test_to_add_an_item_touches_no_other(target: Any, monkeypatch: pytest.Monkey
 
 @pytest.mark.parametrize("kind", ["values", "lists", "maps"])
 def test_what_has_expired_does_not_pile_up(target: Any, kind: str) -> None:
-    """However many entries a call makes, though their keys never come again."""
+    """Expired entries are deleted even if their keys never recur."""
 
     @transform(database=target.database)
     def remember(number: int, state: State) -> None:
@@ -172,7 +172,7 @@ def test_what_has_expired_does_not_pile_up(target: Any, kind: str) -> None:
 
 @pytest.mark.parametrize("is_batched", [False, True])
 def test_a_while_counts_from_the_record(target: Any, is_batched: bool) -> None:
-    """Not from the watermark, which is days behind when old records are read."""
+    """A TTL starts at the record's event time, not at a watermark that may lag by days."""
 
     def single(word: str, state: State) -> bool:
         known = state.values(kept="1m")
@@ -190,7 +190,7 @@ def test_a_while_counts_from_the_record(target: Any, is_batched: bool) -> None:
 
 
 def test_values_are_cleared_and_read_at_once(target: Any) -> None:
-    """Whether they last for a while or not."""
+    """`clear` and `values` work with and without a TTL."""
 
     @transform(database=target.database)
     def count(number: int, state: State) -> list[int]:

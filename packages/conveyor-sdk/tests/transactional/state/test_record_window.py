@@ -1,4 +1,4 @@
-"""`state.window`: the window of the record that a handler has, in both databases."""
+"""`state.window`, the window of the current record, in both databases."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SECOND = timedelta(seconds=1)
 
 
 def at(second: int, key: str = "a") -> Record:
-    """Return a record of so many seconds after noon."""
+    """Return a record whose event time is `second` seconds after noon."""
     return Record(second, key=key, event_time=NOON + second * SECOND)
 
 
@@ -39,7 +39,7 @@ def at(second: int, key: str = "a") -> Record:
 def test_counts_are_those_of_plain_python(
     target: Any, steps: list[tuple[int, str]], batch: int
 ) -> None:
-    """With records out of order, late and twice. A parameter `record` needs no hint."""
+    """Counts match the model with disordered, late and duplicated records."""
     watermarks = {}
 
     @transform(name=f"t{token_hex(8)}", database=target.database)
@@ -72,7 +72,7 @@ def test_counts_are_those_of_plain_python(
 
 
 def test_a_late_record_that_nobody_catches_is_a_dead_letter(target: Any) -> None:
-    """At once, with what to do about it; its handler need not take a `Record`."""
+    """An uncaught Late dead-letters its record at once, with the remedy."""
 
     @transform(database=target.database)
     def visits(second: int, state: State) -> int:
@@ -89,7 +89,7 @@ def test_a_late_record_that_nobody_catches_is_a_dead_letter(target: Any) -> None
 
 
 def test_where_there_is_not_one_window_it_says_what_to_use(target: Any) -> None:
-    """A batch has many times, even if it has one record today."""
+    """`state.window` explains what to use for sliding windows and in batch handlers."""
 
     @transform(database=target.database)
     def overlapping(second: int, state: State) -> None:

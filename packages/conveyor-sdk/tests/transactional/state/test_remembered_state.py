@@ -27,7 +27,7 @@ def test_what_was_taken_over_is_known_until_it_is_gone() -> None:
 
 
 def test_what_the_table_lacks_is_known_with_its_ends_there() -> None:
-    """Also that something is gone which the table still has."""
+    """The cache tracks changes and deletions that the table lacks, with their stored ends."""
     state = StateCache()
     take_over(state, entries(2))
     take_over(state, {**entries(3, end=10), ("0", 0): None}, late=True)
@@ -44,7 +44,7 @@ def test_what_the_table_lacks_is_known_with_its_ends_there() -> None:
     ("count", "characters"), [(ENTRIES_MAX + 1, 1), (3, CHARACTERS_MAX // 3 + 1)]
 )
 def test_it_says_when_it_has_too_much(count: int, characters: int) -> None:
-    """Large values, too: windows often hold lists."""
+    """The cache is full at its entry limit and at its size limit."""
     state = StateCache()
     take_over(state, entries(2, characters))
     assert not state.is_full

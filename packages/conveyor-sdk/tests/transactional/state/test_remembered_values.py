@@ -50,11 +50,11 @@ VALUES = (
 
 
 class HandlerError(Exception):
-    """A handler has raised."""
+    """A simulated handler failure."""
 
 
 class Model:
-    """What a stage is to remember, in plain dictionaries, and the calls that change it."""
+    """A stage's expected state in plain dictionaries, and the calls that change it."""
 
     def __init__(self, seed: int) -> None:
         self.chance = random.Random(seed)
@@ -63,7 +63,7 @@ class Model:
         self.now = BEGIN
 
     def call(self, transaction: SqlTransaction) -> None:
-        """Change and compare as a handler would, some record being its last."""
+        """Simulate a call that changes and checks state, and sometimes fails at its end."""
         before = dict(self.values), dict(self.timers)
         self.now += timedelta(seconds=self.chance.randrange(3))
         with suppress(HandlerError), transaction.part():
@@ -101,7 +101,7 @@ class Model:
                 assert due == {one: at for one, at in self.timers.items() if at <= self.now}
                 self.timers = {one: at for one, at in self.timers.items() if at > self.now}
             case "items":
-                if chance.random() < 0.1:  # it reads the table
+                if chance.random() < 0.1:  # This reads the table.
                     assert repr(dict(values.items())) == repr(self.in_order())
 
     def in_order(self) -> dict[Any, Any]:
@@ -111,7 +111,7 @@ class Model:
 
 @pytest.fixture
 def another(target: Any) -> Iterator[Callable[[], Database]]:
-    """Return what makes a database as another process has it."""
+    """Return a function that opens the database as another process would."""
     database, made = target.database, list[Database]()
 
     def connected() -> Database:
@@ -132,13 +132,13 @@ def another(target: Any) -> Iterator[Callable[[], Database]]:
 def test_a_state_is_what_dictionaries_would_be(
     target: Any, another: Callable[[], Database], seed: int
 ) -> None:
-    """Also if two processes write by turns."""
+    """State matches the model when two processes alternate and are sometimes killed."""
     model = Model(seed)
     processes = [another(), another()]
     for _ in range(150):
         one = int(model.chance.random() < 0.1)
         if model.chance.random() < 0.05:
-            processes[one] = another()  # the former one was killed
+            processes[one] = another()  # Simulate a kill and restart.
         if model.chance.random() < 0.02:
             processes[one].flush()
         with processes[one].transaction() as transaction:
@@ -162,7 +162,7 @@ def _text(item: tuple[Any, Any]) -> str:
 
 
 def test_what_others_change_by_sql_is_seen(another: Callable[[], Database]) -> None:
-    """The next call sees the changes, whichever process made them."""
+    """The next call sees changes made by SQL, whichever process made them."""
     database = another()
 
     def counted(*statement: object) -> object:
@@ -185,7 +185,7 @@ def test_what_others_change_by_sql_is_seen(another: Callable[[], Database]) -> N
 
 
 def test_stages_of_former_pipelines_are_forgotten(postgresql: str) -> None:
-    """Each reapplied pipeline has its own stage, and its counts stay correct."""
+    """The cache evicts the stages of old incarnations, and counts stay correct."""
     database = PostgresDatabase(postgresql)
     for _ in range(2):
         for number in range(STAGES_MAX + 3):

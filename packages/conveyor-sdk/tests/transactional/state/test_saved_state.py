@@ -50,7 +50,7 @@ def write(database: Database, new: Sequence[SavedEntry], total: int) -> None:
 def test_a_state_takes_the_place_of_another_one_as_a_whole(
     target: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """However many messages it takes; until then nothing changes, and repeating changes nothing."""
+    """A state sent in several parts replaces the old one atomically and idempotently."""
     monkeypatch.setattr(saved_state, "ENTRIES_MAX", 3)
     first, second = entries(8), entries(5, "2")
     write(target.database, first, 8)
@@ -74,7 +74,7 @@ def test_a_restore_has_nothing_of_one_that_was_broken_off(target: Any) -> None:
 
 
 def test_long_values_come_one_at_a_time(target: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """No message is larger than gRPC takes."""
+    """Long values are read one per page, so that no message exceeds gRPC's limit."""
     monkeypatch.setattr(saved_state, "CHARACTERS_MAX", 100)
     long = entries(3, "x" * 90)
     write(target.database, long, 3)
@@ -85,7 +85,7 @@ def test_long_values_come_one_at_a_time(target: Any, monkeypatch: pytest.MonkeyP
 
 @pytest.mark.asyncio
 async def test_a_process_gives_and_takes_the_state_of_its_transforms(target: Any) -> None:
-    """Over gRPC, including services that share a database or have no state."""
+    """State can be read and written over gRPC; stateless services reject the request."""
 
     @transform(database=target.database)
     def count(word: str, state: State) -> int:
@@ -132,7 +132,7 @@ async def test_a_process_gives_and_takes_the_state_of_its_transforms(target: Any
 async def test_a_stage_says_whether_it_has_handled_more_than_positions_have(
     target: Any, call_of: Any
 ) -> None:
-    """As it has when a source is read again after a crash, from its last committed position."""
+    """MarkState reports if the stage is ahead of the given positions, as after a crash."""
 
     @transform(database=target.database)
     def count(number: int, state: State) -> None:
@@ -158,7 +158,7 @@ async def test_a_stage_says_whether_it_has_handled_more_than_positions_have(
 
 @pytest.mark.asyncio
 async def test_the_latest_changes_can_be_read_while_records_move(target: Any, call_of: Any) -> None:
-    """Though they are written down elsewhere; so they need not be read while the pipeline rests."""
+    """Changes that are still in the log can be read without pausing the pipeline."""
 
     @transform(database=target.database)
     def count(number: int, state: State) -> None:

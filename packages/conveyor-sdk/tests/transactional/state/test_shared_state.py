@@ -43,7 +43,7 @@ from conveyor_sdk.wire import record_pb2, state_pb2, transform_pb2
 BEGIN = datetime(2026, 1, 1, tzinfo=UTC)
 ORIGIN = Origin("p", "events", "0")
 PAUSE = 4
-"""Seconds that end a session."""
+"""The session gap in seconds."""
 Event = dict[str, Any]
 Handler = Callable[[Event, State], Any]
 Answer = transform_pb2.TransformResponse
@@ -68,7 +68,7 @@ class Stage:
         self.made: list[Instance] = []
 
     def instances(self, number: int, handler: Handler) -> list[Instance]:
-        """Return some that have noticed each other."""
+        """Return instances that have already detected each other."""
         made = [Instance(self, handler) for _ in range(number)]
         self.made += made
         for one in made * 2:
@@ -85,7 +85,7 @@ class Stage:
 
     @property
     def is_free(self) -> bool:
-        """Whether nobody has the turn."""
+        """Whether the stage's lock is free."""
         return not self.sql.execute("SELECT 1 FROM pg_locks WHERE locktype = 'advisory'").fetchall()
 
     def stored(self, name: str) -> dict[Any, Any]:
@@ -96,11 +96,11 @@ class Stage:
 
 
 class Instance(PostgresDatabase):
-    """A process: a transform with connections and a memory of its own.
+    """A simulated process: a transform with its own connections and cache.
 
     Attributes:
-        asked: The offsets that the handler has got, in order.
-        on_commit: Is given those of a transaction that is committed.
+        asked: The offsets that the handler has received, in order.
+        on_commit: Called with the offsets of each committed transaction.
     """
 
     def __init__(self, stage: Stage, handler: Handler) -> None:
@@ -138,7 +138,7 @@ class Instance(PostgresDatabase):
         return Answer.FromString(run_unwaiting(self.service.answer(request)))
 
     def outputs(self, watermark: int | None = None, *events: Event, **fields: Any) -> list[Any]:
-        """Return what comes of records, or of a new one; none of them may fail."""
+        """Return the outputs of the given records, or of a new one, and assert no failure."""
         answer = self.call(events or [self._stage.event(**fields)], watermark)
         assert not answer.failures
         return [json.loads(record.payload) for record in answer.records]
@@ -165,7 +165,7 @@ def counted(event: Event, state: State) -> list[int]:
 
 
 def meanwhile(handler: Handler, others: dict[int, Callable[[], object]]) -> Handler:
-    """Return a handler in which something else happens, once, after the record with an offset."""
+    """Wrap a handler so that a callback runs once after the record at its offset."""
 
     def handle(event: Event, state: State) -> object:
         found = handler(event, state)
@@ -176,7 +176,7 @@ def meanwhile(handler: Handler, others: dict[int, Callable[[], object]]) -> Hand
 
 
 def test_calls_with_different_keys_overlap(stage: Stage) -> None:
-    """Each handler waits until all three are running, and none is called twice."""
+    """Three handlers with different keys run at the same time, and none is retried."""
     all_there = threading.Barrier(3, timeout=20)
 
     def handle(event: Event, state: State) -> list[int]:
@@ -208,7 +208,7 @@ def test_calls_with_different_keys_overlap(stage: Stage) -> None:
 
 
 def test_a_conflict_is_not_seen_and_does_not_happen_twice(stage: Stage) -> None:
-    """The second time the call has the turn."""
+    """A conflicting call is retried transparently, this time holding the stage's lock."""
     free = []
 
     def handle(event: Event, state: State) -> object:
@@ -231,7 +231,7 @@ def test_a_remembered_window_that_another_changes_is_a_conflict(stage: Stage) ->
 
 
 def test_the_stage_keeps_the_later_watermark_of_two_calls(stage: Stage) -> None:
-    """Without a conflict."""
+    """Concurrent calls keep the later watermark without a conflict."""
 
     def handle(event: Event, state: State) -> list[int]:
         assert state.watermark is not None
@@ -242,7 +242,7 @@ def test_the_stage_keeps_the_later_watermark_of_two_calls(stage: Stage) -> None:
 
 
 def test_an_instance_that_is_days_behind_another_opens_no_window_again(stage: Stage) -> None:
-    """As in a backfill."""
+    """An instance that lags far behind, as in a backfill, does not reopen closed windows."""
 
     def handle(event: Event, state: State) -> list[int]:
         return [len(state.windows(tumbling("1m")).of("a", at(30)))]
@@ -252,7 +252,7 @@ def test_an_instance_that_is_days_behind_another_opens_no_window_again(stage: St
 
 
 def test_a_record_that_fails_after_it_took_the_turn_is_handled_with_the_turn(stage: Stage) -> None:
-    """PostgreSQL gives a lock up with the part of a transaction that has taken it."""
+    """A failed record is rerun under the lock, because its rollback released the lock."""
 
     def handle(event: Event, state: State) -> None:
         counted(event, state)
@@ -266,7 +266,7 @@ def test_a_record_that_fails_after_it_took_the_turn_is_handled_with_the_turn(sta
 
 
 def test_what_others_have_not_changed_is_remembered(stage: Stage) -> None:
-    """Seen by a change that goes past the triggers."""
+    """Unchanged keys stay cached, as an update that bypasses the triggers shows."""
     one, other = stage.instances(2, counted)
     assert [one.outputs(key=key) for key in ("tea", "cup")] == [[[1]], [[1]]]
     assert other.outputs(key="cup") == [[2]]
@@ -296,7 +296,7 @@ def test_others_do_not_wait_for_the_rest_of_a_call_that_closes_windows(stage: St
 
 
 def test_a_record_is_late_if_another_instance_has_passed_its_window_meanwhile(stage: Stage) -> None:
-    """The other instance has reported that everything up to that time is emitted."""
+    """A record is late once another instance has reported its window's time as emitted."""
 
     def handle(event: Event, state: State) -> list[bool]:
         found = state.windows(tumbling("10s")).of(event["key"], at(event["time"]))
@@ -311,7 +311,7 @@ def test_a_record_is_late_if_another_instance_has_passed_its_window_meanwhile(st
 
 
 def test_a_record_is_late_if_its_partner_has_expired_meanwhile(stage: Stage) -> None:
-    """Also if that was before it looked for one: it does not go without it unnoticed."""
+    """A record whose partner expires concurrently raises Late instead of going unmatched."""
 
     def handle(event: Event, state: State) -> list[object]:
         expiring.pop(event["offset"], list)()
@@ -347,7 +347,7 @@ def test_a_state_that_is_changed_by_hand_under_a_call_counts(stage: Stage) -> No
 
 
 def marked(instance: Instance, stage: Stage, **fields: Any) -> state_pb2.MarkStateResponse:
-    """Name a moment, as a checkpoint does, and a restore that asks what differs."""
+    """Set a mark, as a checkpoint or an incremental restore does."""
     request = state_pb2.MarkStateRequest(pipeline=stage.pipeline, stage="count", **fields)
     context: Any = None
     return asyncio.run(StageStateServicer({"": instance.service}).MarkState(request, context))
@@ -355,7 +355,7 @@ def marked(instance: Instance, stage: Stage, **fields: Any) -> state_pb2.MarkSta
 
 @pytest.mark.parametrize("how", ["whole", "by its changes", "nothing differs"])
 def test_a_call_that_began_before_a_restore_commits_nothing(stage: Stage, how: str) -> None:
-    """Its record is read again after the restore, and would count twice."""
+    """A call that spans a restore fails, because its record is reread and would count twice."""
 
     def restore() -> None:
         if how == "nothing differs":
@@ -408,7 +408,7 @@ def test_a_zombie_answers_what_its_successor_has_made(stage: Stage) -> None:
 
 
 def test_a_call_with_nothing_new_takes_no_note_away_from_another_one(stage: Stage) -> None:
-    """By its mark it joins runs, one of which the other is making longer."""
+    """Merging runs for a commit mark does not undo a concurrent extension of one of them."""
 
     def records(transaction: Transaction, offset: int, ended: bytes = b"") -> WrittenRecords:
         return WrittenRecords(transaction, stage.name, lineage(ORIGIN, offset, 0), ended)
@@ -433,7 +433,7 @@ def test_a_call_with_nothing_new_takes_no_note_away_from_another_one(stage: Stag
 
 
 def test_a_key_that_is_refused_costs_its_own_record_only(stage: Stage) -> None:
-    """Though the changes of all are written together."""
+    """A key that the database rejects fails only its record, although writes are batched."""
     one, _ = stage.instances(2, counted)
     stage.sql.execute("ALTER TABLE conveyor_state ADD CHECK (key NOT LIKE '%rejected%')")
     answer = one.call([stage.event(key=key) for key in ("tea", "rejected", "cup")])
@@ -442,7 +442,7 @@ def test_a_key_that_is_refused_costs_its_own_record_only(stage: Stage) -> None:
 
 
 def test_a_handler_with_a_connection_takes_turns(stage: Stage) -> None:
-    """What it reads by SQL cannot be checked."""
+    """A handler that takes `db` holds the lock, because its SQL reads cannot be validated."""
     one, _ = stage.instances(2, counted)
 
     @transform(database=one)
@@ -454,7 +454,7 @@ def test_a_handler_with_a_connection_takes_turns(stage: Stage) -> None:
 
 
 def test_the_list_of_commits_is_short_and_not_needed_alone(stage: Stage) -> None:
-    """An instance that has missed more commits than are listed reads the state again."""
+    """The commit list is bounded, and an instance that falls behind it rereads the state."""
     rows = f"SELECT count(*) FROM {COMMITS} WHERE stage = %s"
     (alone,) = stage.instances(1, counted)
     alone.outputs(key="tea")
@@ -469,7 +469,7 @@ def test_the_list_of_commits_is_short_and_not_needed_alone(stage: Stage) -> None
 
 
 def test_a_key_is_found_without_reading_the_others(postgresql: str) -> None:
-    """Also while PostgreSQL has no statistics of the stage, and takes it for one row."""
+    """Key lookups use the index even while PostgreSQL has no statistics for the stage."""
     database = PostgresDatabase(make_database(postgresql, f"young{token_hex(4)}"))
 
     def handle(state: State, key: int, second: int) -> None:
@@ -496,7 +496,7 @@ def test_a_key_is_found_without_reading_the_others(postgresql: str) -> None:
     with database.transaction() as transaction:
         assert isinstance(transaction, SqlTransaction)
         state = State(transaction, "shop/young", BEGIN)
-        for key in range(1, 13):  # so often that statements are prepared
+        for key in range(1, 13):  # Repeat until the statements are prepared.
             handle(state, key, 100)
             state.leave()
         ((read,),) = transaction.execute(
@@ -527,7 +527,7 @@ def test_who_has_conflicts_takes_turns_for_longer_and_longer() -> None:
 
 
 def everything(event: Event, state: State) -> dict[str, Any]:
-    """Use all that a state has; `Plain` does the same."""
+    """Use every kind of state. `Plain` is the model of this handler."""
     key, other, time = event["key"], event["other"], at(event["time"])
     counts, timers = state.values("counts"), state.timers()
     windows = state.windows(tumbling("10s"))
@@ -569,7 +569,7 @@ def everything(event: Event, state: State) -> dict[str, Any]:
 
 
 class Plain:
-    """The same in dictionaries, one record after the other."""
+    """A serial model of `everything` in plain dictionaries."""
 
     def __init__(self) -> None:
         self.counts: dict[int, int] = {}
@@ -577,7 +577,7 @@ class Plain:
         self.lists: defaultdict[int, list[int]] = defaultdict(list)
         self.maps: defaultdict[int, dict[int, int]] = defaultdict(dict)
         self.windows: list[dict[tuple[int, int, int], int]] = [{}, {}]
-        """Tumbling ones and sessions, by key, start and end."""
+        """Tumbling windows and sessions, by key, start and end."""
 
     def refuses(self, event: Event) -> bool:
         return event["kind"] == "refuse" and self.counts.get(event["key"], 0) % 2 == 0
@@ -635,7 +635,7 @@ KINDS = {
 
 
 class Interleaving:
-    """Calls of several instances, of which one is made while the handler of another one runs."""
+    """Calls to several instances, some of them made while another's handler is running."""
 
     def __init__(self, stage: Stage, seed: int, keys: int) -> None:
         self.stage, self.chance, self.keys = stage, random.Random(seed), keys
@@ -643,11 +643,11 @@ class Interleaving:
         self.time = 0.0
         self.events: dict[int, Event] = {}
         self.outputs: dict[int, Any] = {}
-        """By offset; None: it was refused."""
+        """Outputs by offset, or None for a rejected record."""
         self.order: dict[int, None] = {}
-        """Of offsets, as they were committed."""
+        """Offsets in commit order."""
         self.given_out: dict[int, int] = {}
-        """What an answer has said, by the last of its offsets that was committed."""
+        """The output watermark of each response, by its last committed offset."""
         self.lasts: set[int] = set()
         """The last offset of each commit."""
         self.overlaps = 0
@@ -709,7 +709,7 @@ class Interleaving:
 def test_calls_within_each_other_are_as_one_after_the_other(
     stage: Stage, seed: int, keys: int
 ) -> None:
-    """In the order of their commits; with watermarks that differ, and records that are late."""
+    """Interleaved calls equal a serial run in commit order, even with late records."""
     calls, plain = Interleaving(stage, seed, keys), Plain()
     while len(calls.events) < (600 if seed else 120):
         calls.call()
@@ -742,7 +742,7 @@ def sums(event: Event, state: State) -> dict[str, Any]:
 
 
 class Load:
-    """Threads that call an instance each, as sidecars do: until it has answered."""
+    """Threads that each call one instance and retry until it succeeds, as sidecars do."""
 
     def __init__(self, stage: Stage, seed: int, records: int, *, keyed: bool) -> None:
         chance = random.Random(seed)
@@ -793,7 +793,7 @@ class Load:
 def test_all_is_exact_with_zombies_and_lost_connections(
     stage: Stage, seed: int, keyed: bool
 ) -> None:
-    """And no record loses an attempt, whether each key comes to one instance or to all."""
+    """Results are exact and no attempt is used, with keyed and with unkeyed routing."""
     load = Load(stage, seed, 600, keyed=keyed)
     with ThreadPoolExecutor(3) as threads:
         list(threads.map(load.run, range(3)))
@@ -813,7 +813,7 @@ def test_all_is_exact_with_zombies_and_lost_connections(
 
 
 def test_a_window_that_fails_is_one_dead_letter_for_all_instances(stage: Stage) -> None:
-    """The attempts that isolate it are rolled back without losing the turn."""
+    """Isolating a failing window keeps the lock, so no other instance repeats it."""
 
     def shares(event: Event, state: State) -> list[int] | None:
         windows = state.windows(tumbling("10s"))

@@ -40,7 +40,7 @@ def at(time: str, **value: Any) -> Record:
 
 
 def run(records: Sequence[Record], *stages: Transform) -> PipelineRun:
-    """Carry records one by one, each twice, with a watermark at the latest one."""
+    """Deliver records one by one, each twice, with the watermark at the latest one."""
     return run_pipeline(
         source_of(records), *stages, batch=1, max_out_of_orderness=0, duplicate=True
     )
@@ -65,7 +65,7 @@ def summing(database: Any, windows: Any) -> Transform:
 
 
 def test_a_window_closes_when_the_watermark_has_passed_it(target: Any) -> None:
-    """Each key has its own; what comes later is late, and changes nothing."""
+    """Each key has its own window, and a record for a closed window is late."""
     sums = summing(target.database, lambda state: state.windows(tumbling("1m")))
     records = [at("0:10"), at("0:50"), at("0:20", key="b"), at("1:00"), at("0:59"), at("3:00")]
     records += [at("3:30"), at("4:00"), at("4:01")]
@@ -79,14 +79,14 @@ def test_a_window_closes_when_the_watermark_has_passed_it(target: Any) -> None:
 
 
 def test_a_window_may_wait_for_late_records(target: Any) -> None:
-    """As long as it is told to."""
+    """`lateness` keeps a window open past the watermark."""
     sums = summing(target.database, lambda s: s.windows(tumbling("1m"), lateness="30s"))
     records = [at("0:10"), at("1:20"), at("0:50"), at("1:31"), at("1:32"), at("0:51")]
     assert run(records, sums).written == [["a", "00:00", "01:00", 2], b"late"]
 
 
 def test_windows_may_overlap(target: Any) -> None:
-    """A record counts in each."""
+    """A record counts in every sliding window that contains it."""
     sums = summing(target.database, lambda s: s.windows(sliding("2m", every="1m")))
     assert run([at("1:10"), at("2:10"), at("5:00"), at("5:01")], sums).written == [
         ["a", "00:00", "02:00", 1],
@@ -96,7 +96,7 @@ def test_windows_may_overlap(target: Any) -> None:
 
 
 def test_a_session_ends_with_a_pause(target: Any) -> None:
-    """What comes between two sessions makes one of them."""
+    """A record that bridges two sessions merges them."""
     sums = summing(
         target.database,
         lambda s: s.windows(session("1m", merge=operator.add), lateness="5m"),
@@ -106,7 +106,7 @@ def test_a_session_ends_with_a_pause(target: Any) -> None:
 
 
 def test_a_late_record_belongs_to_a_session_that_goes_on(target: Any) -> None:
-    """Though it would have closed by itself; a pause is one when it is over."""
+    """An old record joins a session that is still open, and is late once that has closed."""
     sums = summing(target.database, lambda s: s.windows(session("1m", merge=operator.add)))
     times = ["0:00", "0:50", "1:40", "2:30", "0:10", "3:30", "4:29", "0:20", "9:00", "9:01"]
     assert run([at(time) for time in times], sums).written == [
@@ -117,7 +117,7 @@ def test_a_late_record_belongs_to_a_session_that_goes_on(target: Any) -> None:
 
 
 def test_values_stay_and_a_failure_changes_nothing(target: Any) -> None:
-    """They are there for the next process, too."""
+    """Values persist across records, and a failed record's changes are rolled back."""
 
     @transform(database=target.database)
     def change(price: dict[str, Any], state: State, db: Any) -> dict[str, Any] | None:
@@ -147,7 +147,7 @@ def test_values_stay_and_a_failure_changes_nothing(target: Any) -> None:
 
 
 def test_numbers_are_added_to_the_values_of_many_keys(target: Any) -> None:
-    """They are read and written together, whatever else the same handler does with them."""
+    """`add` updates many keys at once and combines correctly with other operations."""
 
     @transform(database=target.database)
     def count(lines: list[str], state: State) -> list[object]:
@@ -171,7 +171,7 @@ def test_numbers_are_added_to_the_values_of_many_keys(target: Any) -> None:
 
 
 def test_what_is_no_number_takes_no_other(target: Any) -> None:
-    """The record fails, and has changed nothing."""
+    """`add` on a value that is not a number fails the record and changes nothing."""
 
     @transform(database=target.database)
     def count(word: str, state: State) -> object:
@@ -187,7 +187,7 @@ def test_what_is_no_number_takes_no_other(target: Any) -> None:
 
 
 def test_values_may_last_for_a_while(target: Any) -> None:
-    """In event time."""
+    """Values with a TTL expire in event time."""
 
     @transform(database=target.database)
     def seen(record: Record[dict[str, Any]], state: State) -> bool:
@@ -206,7 +206,7 @@ def test_values_may_last_for_a_while(target: Any) -> None:
 async def test_what_was_closed_stays_so_when_no_watermark_is_known(
     target: Any, call_of: Any
 ) -> None:
-    """As after a restart; and what is kept for a while begins to age with the first one."""
+    """The stored watermark applies after a restart, and TTLs start at the first watermark."""
 
     @transform(database=target.database)
     def look(number: int, state: State) -> dict[str, object]:
@@ -233,7 +233,7 @@ async def test_what_was_closed_stays_so_when_no_watermark_is_known(
 
 
 def watermark_after(target: Any, watermark: datetime | None, seeks: int = 0) -> datetime | None:
-    """Return the watermark that a handler sees in a call with this one."""
+    """Return the watermark that a handler sees in a call that carries `watermark`."""
     with target.database.transaction() as transaction:
         state = State(transaction, "shop/hours", watermark, seeks=seeks)
         state.leave()
@@ -241,7 +241,7 @@ def watermark_after(target: Any, watermark: datetime | None, seeks: int = 0) -> 
 
 
 def test_the_watermark_begins_anew_once_after_each_seek(target: Any) -> None:
-    """However short the way back is. A sidecar that says nothing of seeks changes nothing."""
+    """Each seek resets the stored watermark once; a call without a seek count does not."""
     before = NOON - timedelta(seconds=1)
     for seeks in (2, 5):
         assert watermark_after(target, NOON, seeks=seeks - 1) == NOON
@@ -257,7 +257,7 @@ def test_the_watermark_begins_anew_once_after_each_seek(target: Any) -> None:
 def test_a_restored_watermark_outlasts_the_seek_of_the_restore(
     target: Any, by_differences: bool, hours_later: int
 ) -> None:
-    """Or late records would open windows that the checkpoint has closed."""
+    """A restored watermark survives the restore's seek, so closed windows stay closed."""
     watermark_after(target, NOON, seeks=2)
     with target.database.transaction() as transaction:
         changes.mark(transaction, "shop/hours", "noon", ())
@@ -266,7 +266,7 @@ def test_a_restored_watermark_outlasts_the_seek_of_the_restore(
     differing = saved if hours_later or not by_differences else []
     with target.database.transaction() as transaction:
         saved_state.put_aside(transaction, "shop/hours", differing, first=True)
-    for _ in range(2):  # the first answer is lost
+    for _ in range(2):  # The first response is lost.
         with target.database.transaction() as transaction:
             if by_differences:
                 saved_state.replace_changes(transaction, "shop/hours", len(differing), "noon")
@@ -282,7 +282,7 @@ def test_a_watermark_from_a_wrong_clock_does_not_stay(target: Any) -> None:
 
 
 def test_what_is_long_is_given_out_in_parts(target: Any) -> None:
-    """Or no answer could hold it, and no later record would pass."""
+    """Large windows are emitted over several calls, so that each response fits."""
     sums = summing(target.database, lambda s: s.windows(tumbling("1m")))
     records = [at("0:01", key=f"{n}{'k' * 90_000}") for n in range(40)]
     found = run([*records, at("2:00"), at("2:01"), at("2:02")], sums)
@@ -291,7 +291,7 @@ def test_what_is_long_is_given_out_in_parts(target: Any) -> None:
 
 
 def test_windows_of_one_moment_can_stay_together(target: Any) -> None:
-    """However few are asked for: so the highest count of a minute can be found."""
+    """`together=True` returns all windows with the same end, even beyond the limit."""
 
     @transform(database=target.database)
     def ended(record: Record[dict[str, Any]], state: State) -> list[Any] | None:
@@ -307,7 +307,7 @@ def test_windows_of_one_moment_can_stay_together(target: Any) -> None:
 
 
 def test_a_name_that_the_database_rejects_costs_its_own_record_only(target: Any) -> None:
-    """PostgreSQL has no index for long ones."""
+    """A state name that is too long for PostgreSQL's index fails only its own record."""
 
     @transform(database=target.database)
     def remember(word: str, state: State) -> str:
@@ -321,7 +321,7 @@ def test_a_name_that_the_database_rejects_costs_its_own_record_only(target: Any)
 
 
 def test_a_state_that_is_saved_can_be_read_by_the_handler(target: Any) -> None:
-    """By SQL; else its changes are written after the last record of the call."""
+    """After `state.save()`, the handler's own SQL sees the changes."""
 
     @transform(database=target.database)
     def count(word: str, state: State, db: Any) -> int:
@@ -333,7 +333,7 @@ def test_a_state_that_is_saved_can_be_read_by_the_handler(target: Any) -> None:
 
 
 def test_a_dictionary_comes_back_as_it_was_or_is_refused(target: Any) -> None:
-    """JSON knows no numbers as keys, and would lose counts without a word."""
+    """A dictionary with numeric keys is rejected, because JSON would change the keys."""
 
     @transform(database=target.database)
     def count(number: int, state: State) -> None:
@@ -345,13 +345,13 @@ def test_a_dictionary_comes_back_as_it_was_or_is_refused(target: Any) -> None:
 
 @pytest.mark.parametrize("size", ["", "5", "0s", "-1s", "5 minutes", timedelta()])
 def test_a_size_that_is_none_is_refused(size: Any) -> None:
-    """With its words."""
+    """A window size that is not a positive duration is rejected."""
     with pytest.raises(ValueError, match="duration"):
         tumbling(size)
 
 
 def test_a_handler_has_to_use_its_database(tmp_path: Path) -> None:
-    """By one of two parameters."""
+    """A transform with a database must take `db` or `state`."""
     with pytest.raises(DefinitionError, match="a parameter db or state"):
 
         @transform(database=SqliteDatabase(tmp_path / "a.sqlite"))
@@ -360,7 +360,7 @@ def test_a_handler_has_to_use_its_database(tmp_path: Path) -> None:
 
 
 def test_the_state_can_be_read_by_sql(tmp_path: Path) -> None:
-    """It stands in a table, as JSON."""
+    """State is stored as JSON in the table `conveyor_state`."""
     path = tmp_path / "a.sqlite"
 
     @transform(name="last", database=SqliteDatabase(path))
@@ -375,7 +375,7 @@ def test_the_state_can_be_read_by_sql(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("before", "then"), [("delete", "truncate"), ("wal", "wal")])
 def test_a_commit_lasts_and_a_log_stays(before: str, then: str, tmp_path: Path) -> None:
-    """What is committed is on the disk (2: FULL), by the kind of journal that the file has."""
+    """Commits use synchronous=FULL, and a file in WAL mode stays in WAL mode."""
     path = tmp_path / "a.sqlite"
     with sqlite3.connect(path) as connection:
         connection.execute(f"PRAGMA journal_mode = {before}")
@@ -389,7 +389,7 @@ def test_a_commit_lasts_and_a_log_stays(before: str, then: str, tmp_path: Path) 
 
 
 def test_what_others_have_changed_is_read_again(tmp_path: Path) -> None:
-    """What a process remembers of its own calls holds only while it is the one that writes."""
+    """The cache is invalidated when another connection or the handler's SQL changes state."""
     path, change = tmp_path / "a.sqlite", "UPDATE conveyor_state SET value = ? WHERE name = 'words'"
     database = SqliteDatabase(path)
 
@@ -426,8 +426,8 @@ def test_what_others_have_changed_is_read_again(tmp_path: Path) -> None:
         ("1d", "Asia/Kolkata", "2026-01-01T18:30Z", "2026-01-01T18:30Z", 24),
         ("1d", "Europe/Berlin", "2026-03-29T12:00Z", "2026-03-28T23:00Z", 23),
         ("1d", "Europe/Berlin", "2026-10-25T22:30Z", "2026-10-24T22:00Z", 25),
-        ("1d", "America/Sao_Paulo", "2018-11-04T03:00Z", "2018-11-04T03:00Z", 23),  # no midnight
-        ("1d", "America/St_Johns", "2010-11-07T03:00Z", "2010-11-07T02:30Z", 25),  # two of them
+        ("1d", "America/Sao_Paulo", "2018-11-04T03:00Z", "2018-11-04T03:00Z", 23),  # No midnight.
+        ("1d", "America/St_Johns", "2010-11-07T03:00Z", "2010-11-07T02:30Z", 25),  # Two midnights.
         ("7d", "UTC", "2026-01-01T12:00Z", "2025-12-29T00:00Z", 168),
     ],
 )
@@ -456,7 +456,7 @@ def test_a_zone_that_cannot_be_meant_is_refused(size: str, zone: str, words: str
 def test_windows_of_any_key_and_year_close_after_crashes_without_their_keys(
     target: Any, year: int
 ) -> None:
-    """Each key comes twice at the beginning, and never again; its value is no less odd."""
+    """Windows with unusual keys and times close after crashes, although no key recurs."""
     first = datetime(year, 1, 1, tzinfo=UTC)
     keys = [None, "", "a\0b", "\N{GRINNING FACE}'%s?", ("tea", 1), 2**70, 1.5]
 

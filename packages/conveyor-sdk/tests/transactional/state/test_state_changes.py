@@ -38,7 +38,7 @@ def whole(database: Database) -> Known:
 
 
 def since(database: Database, moment: str, before: Known) -> Known:
-    """Return the state of stage `s` as it follows from a former one, and what has changed."""
+    """Return the state of stage `s`, computed from an earlier state and its changes."""
     known = dict(before)
     for name, key, start, until, value in pages(database, moment):
         if value is None:
@@ -66,7 +66,7 @@ def change(database: Database, choices: random.Random, stage: str = "s") -> None
 
 
 def rows(database: Database) -> int:
-    """Return how many changes are noted."""
+    """Return the number of tracked changes."""
     with database.transaction() as transaction:
         ((found,),) = transaction.execute(f"SELECT count(*) FROM {CHANGES}", ())
         return int(found)
@@ -75,7 +75,7 @@ def rows(database: Database) -> int:
 def test_a_former_state_and_its_changes_are_the_present_one(
     target: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whichever of several moments it is of, and whatever came and went in between."""
+    """The state at any retained mark plus the changes since then equals the current state."""
     monkeypatch.setattr(saved_state, "ENTRIES_MAX", 7)
     monkeypatch.setattr(changes, "MARKS_MAX", 3)
     database, choices = target.database, random.Random(7)
@@ -100,7 +100,7 @@ def test_a_former_state_and_its_changes_are_the_present_one(
 
 
 def test_a_state_is_read_while_it_changes(target: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What has changed since the beginning makes it right, even where an entry came and went."""
+    """A read during changes plus the changes since its start equals the current state."""
     monkeypatch.setattr(saved_state, "ENTRIES_MAX", 3)
     database, choices = target.database, random.Random(5)
     for number in range(8):
@@ -131,7 +131,7 @@ def test_what_was_read_between_its_coming_and_its_going_is_gone(target: Any) -> 
 
 
 def test_a_moment_at_rest_has_the_latest_changes(target: Any) -> None:
-    """Those that SQLite has in the log only, too."""
+    """A mark on a drained stage includes changes that SQLite has only in the log."""
     for value in "123":
         with target.database.transaction() as transaction:
             transaction.take_state("s")
@@ -144,7 +144,7 @@ def test_a_moment_at_rest_has_the_latest_changes(target: Any) -> None:
 
 
 def test_what_comes_and_goes_leaves_no_note(target: Any) -> None:
-    """So windows that close all the time do not add up until the next checkpoint."""
+    """An entry that is created and deleted between marks leaves no tracked change."""
     database = target.database
     with database.transaction() as transaction:
         changes.mark(transaction, "s", "first", ())
@@ -160,7 +160,7 @@ def test_what_comes_and_goes_leaves_no_note(target: Any) -> None:
 
 
 def test_a_restored_state_is_that_of_its_moment(target: Any) -> None:
-    """So the next checkpoint has only what has changed since; all others of before are over."""
+    """A restore sets its own mark and drops all earlier marks."""
     database = target.database
     with database.transaction() as transaction:
         changes.mark(transaction, "s", "first", ())
@@ -178,7 +178,7 @@ def test_a_restored_state_is_that_of_its_moment(target: Any) -> None:
 
 
 def test_a_state_that_changes_while_it_goes_back_is_left_as_it_is(target: Any) -> None:
-    """Else what has changed after the differences were read would be deleted, and not restored."""
+    """An incremental restore fails if the state changed after the differences were read."""
     database, choices = target.database, random.Random(11)
     change(database, choices)
     for moment in ("first", "differences are read"):
@@ -195,7 +195,7 @@ def test_a_state_that_changes_while_it_goes_back_is_left_as_it_is(target: Any) -
 
 
 def test_a_state_goes_back_by_what_has_changed(target: Any) -> None:
-    """Again and again, asked twice each time; and a later moment still knows its changes."""
+    """Incremental restores are idempotent, and later marks still track their changes."""
     database, choices = target.database, random.Random(11)
     for _ in range(3):
         change(database, choices)

@@ -119,7 +119,7 @@ def test_equal_numbers_are_one_key(target):
 
 
 def test_keys_that_the_previous_release_stored_literally_keep_their_rows(target):
-    """It wrote `1.0`, `"1.10"`, and long keys that PostgreSQL could compress."""
+    """Keys that the previous release stored literally, such as `1.0`, keep their rows."""
     keys = {1.0: "1.0", Decimal("1.10"): '"1.10"', "a" * 5_000: json.dumps("a" * 5_000)}
     with target.database.transaction() as transaction:
         transaction.take_state("stage")
@@ -189,7 +189,7 @@ async def test_a_handler_that_fails_on_the_empty_state_makes_no_dead_letter(targ
 
 @pytest.mark.asyncio
 async def test_a_program_may_use_one_name_for_two_kinds(target, call_of):
-    """Also after a restart, with a record that needs only the empty one."""
+    """One name can serve two kinds of state, even if a later call uses only the empty one."""
 
     def looks(state):
         state.maps("x")

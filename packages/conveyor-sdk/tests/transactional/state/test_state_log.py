@@ -28,7 +28,7 @@ def rows(path: Path, table: str) -> list[Any]:
 
 
 def remember(database: SqliteDatabase, key: str, value: object) -> None:
-    """Do what a call of a handler does that sets one value."""
+    """Set one value, as a handler call would."""
     with database.transaction() as transaction:
         assert isinstance(transaction, SqlTransaction)
         state = State(transaction, "shop/last")
@@ -37,7 +37,7 @@ def remember(database: SqliteDatabase, key: str, value: object) -> None:
 
 
 def test_changes_are_in_the_table_soon(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also if no call follows, for people who look at it."""
+    """Logged changes reach the table after a delay, even if no call follows."""
     monkeypatch.setattr(sqlite, "FLUSH_AFTER_S", 0.05)
     clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
     monkeypatch.setattr(sqlite, "time", clock)
@@ -45,7 +45,7 @@ def test_changes_are_in_the_table_soon(tmp_path: Path, monkeypatch: pytest.Monke
     database = SqliteDatabase(path)
     for number in range(3):
         remember(database, "tea", number)
-    assert len(rows(path, LOG)) >= 2  # the first call may find another process's changes
+    assert len(rows(path, LOG)) >= 2  # The first call may find another process's changes.
     clock.now += 1
     deadline = time.monotonic() + 20
     while rows(path, LOG) and time.monotonic() < deadline:
@@ -58,7 +58,7 @@ def test_changes_are_in_the_table_soon(tmp_path: Path, monkeypatch: pytest.Monke
 def test_only_what_changes_again_is_kept_out_of_the_table(
     tmp_path: Path, step: int, long: bool
 ) -> None:
-    """Else one call would have to write all of it."""
+    """The log stays long only while keys repeat, so that no flush is too large."""
     path = tmp_path / "a.sqlite"
     database, lengths = SqliteDatabase(path), []
     for call in range(9):
@@ -74,7 +74,7 @@ def test_only_what_changes_again_is_kept_out_of_the_table(
 
 
 def test_others_cannot_change_what_is_about_to_be_replaced(tmp_path: Path) -> None:
-    """They are told what to do, and nothing is lost."""
+    """External writes to the table are rejected while the log has pending changes."""
     path = tmp_path / "a.sqlite"
     database = SqliteDatabase(path)
     remember(database, "tea", 1)
@@ -95,7 +95,7 @@ def test_others_cannot_change_what_is_about_to_be_replaced(tmp_path: Path) -> No
 
 
 def test_a_file_that_was_deleted_meanwhile_is_not_made_again(tmp_path: Path) -> None:
-    """By what would have put the last changes into its table."""
+    """A flush does not recreate a deleted database file."""
     path = tmp_path / "a.sqlite"
     database = SqliteDatabase(path)
     remember(database, "tea", 1)
@@ -109,7 +109,7 @@ def test_a_file_that_was_deleted_meanwhile_is_not_made_again(tmp_path: Path) -> 
 
 
 def test_a_call_that_counts_nothing_leaves_nothing(tmp_path: Path) -> None:
-    """As an empty line does. What follows is written down all the same."""
+    """An empty `add` changes nothing and does not disturb later changes."""
     database = SqliteDatabase(tmp_path / "a.sqlite")
     remember(database, "tea", 1)
     for numbers in ({}, {}, {"tea": 1}):
@@ -125,7 +125,7 @@ def test_a_call_that_counts_nothing_leaves_nothing(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("text", [None, ""])
 def test_what_is_no_number_is_not_added_to(tmp_path: Path, text: str | None) -> None:
-    """Though it is as false as 0."""
+    """`add` rejects None and the empty string, although both are falsy like 0."""
     database = SqliteDatabase(tmp_path / "a.sqlite")
     remember(database, "tea", text)
     with database.transaction() as transaction:
@@ -136,7 +136,7 @@ def test_what_is_no_number_is_not_added_to(tmp_path: Path, text: str | None) -> 
 
 
 def test_what_has_no_form_in_json_fails_alone(tmp_path: Path) -> None:
-    """With the part of the call that it is in, and not with all of it at the commit."""
+    """A value without a JSON form fails its own savepoint, not the whole commit."""
     database = SqliteDatabase(tmp_path / "a.sqlite")
     remember(database, "cup", 1e308)
     with database.transaction() as transaction:
@@ -160,7 +160,7 @@ def test_what_has_no_form_in_json_fails_alone(tmp_path: Path) -> None:
 def test_long_values_that_were_only_read_are_forgotten(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Else a process would remember gigabytes of them."""
+    """Values that were only read also count toward the cache's size limit."""
     monkeypatch.setattr(remembered_state, "CHARACTERS_MAX", 10_000)
     database = SqliteDatabase(tmp_path / "a.sqlite")
     for number in range(30):
@@ -179,7 +179,7 @@ def test_long_values_that_were_only_read_are_forgotten(
 def test_changes_come_into_the_table_when_others_let_them(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also if no call follows."""
+    """A flush that finds the file locked is retried, even if no call follows."""
     monkeypatch.setattr(sqlite, "WAIT_S", 0.01)
     path = tmp_path / "a.sqlite"
     database = SqliteDatabase(path)
@@ -188,7 +188,7 @@ def test_changes_come_into_the_table_when_others_let_them(
     monkeypatch.setattr(sqlite, "FLUSH_AFTER_S", 0.1)
     others = sqlite3.connect(path, isolation_level=None)
     others.execute("BEGIN IMMEDIATE")
-    time.sleep(2.5)  # the first attempt is over by then
+    time.sleep(2.5)  # The first attempt has failed by then.
     others.execute("COMMIT")
     deadline = time.monotonic() + 20
     while rows(path, LOG) and time.monotonic() < deadline:

@@ -1,4 +1,4 @@
-"""To find a key's entries PostgreSQL reads no others, though it has no statistics of the table."""
+"""PostgreSQL finds a key's entries without a scan, even without table statistics."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def use(state: State, key: int) -> None:
 
 @pytest.mark.parametrize("target", ["postgresql"], indirect=True)
 def test_a_call_reads_no_more_where_there_are_many_keys(target: Any) -> None:
-    """Else each record of a new pipeline would take longer than the one before."""
+    """The number of rows that a call reads does not grow with the number of keys."""
 
     def rows_read(keys: range, others: int = 0) -> int:
         with target.database.transaction() as transaction:
@@ -48,5 +48,5 @@ def test_a_call_reads_no_more_where_there_are_many_keys(target: Any) -> None:
             state.leave()
             return transaction.execute(READ, ())[0][0] - before
 
-    rows_read(range(KEYS), others=10_000)  # its plans are made while the table is small
+    rows_read(range(KEYS), others=10_000)  # Plans are made while the table is small.
     assert rows_read(range(KEYS, 2 * KEYS)) < 10 * KEYS

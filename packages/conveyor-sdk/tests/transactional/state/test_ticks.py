@@ -24,7 +24,7 @@ def record(minute: int, kind: str = "") -> Record[object]:
 
 
 def test_windows_are_given_out_at_a_tick(target: Any) -> None:
-    """Once, though the tick comes twice; the handler never sees it."""
+    """A duplicated tick emits a window once, and never reaches the handler."""
 
     @transform(database=target.database)
     def per_hour(one: Record[dict[str, int]], state: State) -> None:
@@ -45,7 +45,7 @@ def test_windows_are_given_out_at_a_tick(target: Any) -> None:
 
 
 def test_without_such_a_function_a_tick_is_a_record() -> None:
-    """Its value is the moment."""
+    """Without `at_tick`, a tick is a record whose value is its time."""
 
     @transform
     def seen(moment: datetime) -> str:
@@ -56,7 +56,7 @@ def test_without_such_a_function_a_tick_is_a_record() -> None:
 
 
 def test_a_function_that_cannot_be_called_is_refused(tmp_path: Any) -> None:
-    """At its decorator."""
+    """The decorator rejects an invalid or second `at_tick` function."""
 
     @transform(database=SqliteDatabase(tmp_path / "state.sqlite"))
     def count(value: int, state: State) -> None: ...
@@ -73,7 +73,7 @@ def test_a_function_that_cannot_be_called_is_refused(tmp_path: Any) -> None:
 async def test_a_clock_ticks_regularly_and_goes_on_where_it_is(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Missed ticks are left out, and none comes twice although the time was set back."""
+    """A clock skips missed ticks, and repeats none if the time is set back."""
     loop = asyncio.get_running_loop()
     virtual = SimpleNamespace(time_ns=lambda: round(loop.time() * 1e6) * 1_000)
     monkeypatch.setattr("conveyor_sdk.clock.time", virtual)
@@ -87,7 +87,7 @@ async def test_a_clock_ticks_regularly_and_goes_on_where_it_is(
     await asyncio.sleep(0.2)
     assert (await anext(ticks))[1] >= offsets[-1] + 200
     ahead = offsets[-1] + 500
-    for every in (50, 30, 100):  # another interval goes on behind the same moment
+    for every in (50, 30, 100):  # Any interval resumes from the same time.
         _, offset = await anext(clock(f"{every}ms").open("0", ahead, context))
         assert offset % every == 0
         assert ahead <= offset < ahead + every

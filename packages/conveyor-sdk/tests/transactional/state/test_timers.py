@@ -17,7 +17,7 @@ NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 
 
 def at(minute: int, **value: Any) -> Record:
-    """Return a record of so many minutes after noon."""
+    """Return a record whose event time is `minute` minutes after noon."""
     return Record(value, event_time=NOON + timedelta(minutes=minute))
 
 
@@ -44,7 +44,7 @@ def reminding(target: Any, most: int = 1_000) -> Transform:
 
 @pytest.mark.parametrize("most", [1, 1_000])
 def test_what_is_due_is_told_once(target: Any, most: int) -> None:
-    """Not what was cancelled or set again before; the end of input has all that are left."""
+    """Timers fire once unless cancelled or replaced, and the rest fire at the end of input."""
     records = [
         at(0, order="a", of="Ada"),
         at(1, order="b"),
@@ -74,7 +74,7 @@ def test_what_is_due_is_told_once(target: Any, most: int) -> None:
 
 
 def test_a_timer_that_sets_the_next_one_ends_with_the_input(target: Any) -> None:
-    """No event time follows, so the next one never comes; nor does it when all is read again."""
+    """A timer that is set after the end of input never fires, not even on a later run."""
 
     @transform(database=target.database)
     def beat(record: Record[dict[str, Any]], state: State) -> Iterator[object]:
@@ -97,7 +97,7 @@ def test_a_timer_that_sets_the_next_one_ends_with_the_input(target: Any) -> None
 
 
 def test_a_timer_needs_a_time_zone_and_a_name(target: Any) -> None:
-    """Else nobody could say when it is due."""
+    """A timer without a time zone or with an empty name is rejected."""
 
     @transform(database=target.database)
     def careless(value: int, state: State) -> None:

@@ -93,7 +93,7 @@ def test_hours_are_counted_into_their_own_day(emit, caplog):
 
 
 def test_a_stage_without_at_end_holds_the_next_stage_back():
-    """Otherwise the last hour of a day would be late there."""
+    """Open windows hold back the next stage, where a day's last hour would else be late."""
     sales = [at(hour + 0.5) for hour in (0, 23, 24, 25, 47, 48, 49, 50)]
     assert run(sales, summing("1h", loop, ends=False), summing("1d", loop))[:2] == [2, 3]
 
