@@ -245,7 +245,7 @@ def main() -> int:
     parser.add_argument(
         "parts", nargs="*", metavar="PART", help=f"Any of {', '.join(PARTS)} (default: all)."
     )
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the rows to this file")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="Write the results to this file.")
     parser.add_argument("--quick", action="store_true", help="Do one short run.")
     parser.add_argument("--runs", type=int, help="Runs per variant (default: 3).")
     parser.add_argument("--seconds", type=float, help="Duration of a run (default: 20).")

@@ -47,7 +47,7 @@ UNITS = {
     "until all have a value": "s",
     "until all suspect a dead node": "s",
     "sent by a quiet node": "bytes/s",
-    "processor time of a quiet node": "ms/s",
+    "CPU time of a quiet node": "ms/s",
 }
 CHITCHAT = {10: 15_000, 100: 120_000}
 MEMBERLIST_BYTES = 42_000
@@ -90,7 +90,7 @@ async def _measure(size: int, chance: random.Random) -> Figures:
     await asyncio.sleep(QUIET_SECONDS)
     used = time.process_time() - began
     figures["sent by a quiet node"] = (network.bytes - sent) / size / QUIET_SECONDS
-    figures["processor time of a quiet node"] = 1_000 * used / size / QUIET_SECONDS
+    figures["CPU time of a quiet node"] = 1_000 * used / size / QUIET_SECONDS
     figures["until all have a value"] = (
         sum([await _spread(nodes, f"key-{turn}") for turn in range(CHANGES)]) / CHANGES
     )
@@ -170,7 +170,7 @@ def main() -> int:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--nodes", type=int, nargs="*", default=SIZES, help="sizes of clusters")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the rows to this file")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="Write the results to this file.")
     options = parser.parse_args()
     rows = run(tuple(options.nodes))
     print(table(rows))

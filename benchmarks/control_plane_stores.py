@@ -164,7 +164,7 @@ async def leadership(folder: Path, runs: int) -> Rows:
 async def main() -> None:
     """Run the benchmark."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the rows to this file")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="Write the results to this file.")
     parser.add_argument("--runs", type=int, default=5, help="Runs per case (%(default)s).")
     parser.add_argument("--seconds", type=float, default=0.5, help="Run length (%(default)s).")
     options = parser.parse_args()

@@ -118,7 +118,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the rows to this file")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="Write the results to this file.")
     parser.add_argument("--count", type=int, default=200_000, help="records (default: 200000)")
     parser.add_argument("--runs", type=int, default=3, help="Runs per tool (default: 3).")
     options = parser.parse_args()

@@ -80,7 +80,7 @@ def calls_of(run: int, records: int) -> list[SinkRequest]:
 
 
 async def measure(records: int, runs: int) -> dict[str, list[float]]:
-    """Return microseconds of processor time for a record, by sink."""
+    """Return microseconds of CPU time for a record, by sink."""
     found: defaultdict[str, list[float]] = defaultdict(list)
     with tempfile.TemporaryDirectory() as folder:
         served = sinks(Path(folder))
@@ -101,7 +101,7 @@ def main() -> int:
     )
     parser.add_argument("--records", type=int, default=100_000, help="Records per run.")
     parser.add_argument("--runs", type=int, default=5)
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the rows to this file")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="Write the results to this file.")
     options = parser.parse_args()
     found = asyncio.run(measure(options.records, options.runs))
     measured = rows.costs_beside(found, BASELINE, bench="exactly_once")

@@ -38,7 +38,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the rows to this file")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="Write the results to this file.")
     parser.add_argument("--runs", type=int, default=3, help="Runs per commit.")
     parser.add_argument("--beside", metavar="COMMIT", help="run that commit's demo, too")
     parser.add_argument("--archive", type=Path, help="A local copy of the flights archive.")

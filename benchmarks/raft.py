@@ -1,17 +1,16 @@
-"""conveyor-raft over real processes, sockets and disks: commits, failover, snapshots.
+"""Benchmark conveyor-raft with real processes, sockets and disks.
 
     python benchmarks/raft.py [PART ...] [--json FILE] [--seconds 3] [--runs 5] [--kills 20]
     python benchmarks/raft.py commits --beside COMMIT [--proposers 1 64 1024 0]
 
-Parts: `commits` (with PySyncObj beside it), `isolated` (the same for `IsolatedRaftNode`, with
-`RaftNode` beside it), `puts` (with etcd beside it, where its server is installed), `failover`,
-`transfer`; all if none is named. The modules in `consensus/` say what each
-measures. Everything shares the processors of one machine: trust the ratios, not the figures. With
-`commits` come the speed of Python and of a flush on this machine, and the processor time of each
-commit.
+The parts are `commits` (compared with PySyncObj), `isolated` (`IsolatedRaftNode` compared with
+`RaftNode`), `puts` (compared with etcd, if installed), `failover` and `transfer`. All run by
+default; the modules in `consensus/` describe them. All processes share one machine, so compare
+ratios rather than absolute figures. `commits` also reports the machine's calibration and the CPU
+time per commit.
 
-With `--beside`, `commits` is measured in turns with an earlier commit of this repository, and with
-nothing else: each figure stands beside that one's, with their ratio.
+With `--beside`, `commits` is compared only with an earlier commit of this repository, in
+alternating runs.
 """
 
 from __future__ import annotations
@@ -45,23 +44,23 @@ SERVED = {
 
 
 def arguments() -> argparse.Namespace:
-    """Return what the command line says."""
+    """Parse the command line."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("parts", nargs="*", metavar="PART", help=f"of {', '.join(PARTS)}")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the rows to this file")
-    parser.add_argument("--seconds", type=float, default=3.0, help="of each run of `commits`")
-    parser.add_argument("--runs", type=int, default=5, help="of each case of `commits`")
-    parser.add_argument("--beside", metavar="COMMIT", help="`commits` in turns with that commit")
+    parser.add_argument("parts", nargs="*", metavar="PART", help=f"Any of {', '.join(PARTS)}.")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="Write the results to this file.")
+    parser.add_argument("--seconds", type=float, default=3.0, help="Duration of a run.")
+    parser.add_argument("--runs", type=int, default=5, help="Runs per case.")
+    parser.add_argument("--beside", metavar="COMMIT", help="Compare `commits` with that commit.")
     parser.add_argument(
         "--proposers",
         nargs="+",
         type=int,
         choices=throughput.CASES,
         default=throughput.CASES,
-        help="of `isolated`, and of `commits` beside another; 0: `propose_many`",
+        help="Proposers for `isolated` and `--beside`; 0 means `propose_many`.",
     )
-    parser.add_argument("--kills", type=int, default=20, help="of `failover`")
-    parser.add_argument("--megabytes", type=int, default=1024, help="of `transfer`, in MiB")
+    parser.add_argument("--kills", type=int, default=20, help="Kills in `failover`.")
+    parser.add_argument("--megabytes", type=int, default=1024, help="Size for `transfer`, in MiB.")
     parser.add_argument("--call", help=argparse.SUPPRESS)
     parser.add_argument("--clients", type=int, help=argparse.SUPPRESS)
     parser.add_argument("--serve", choices=(*SERVED, *PYSYNCOBJ), help=argparse.SUPPRESS)
@@ -70,7 +69,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--folder", type=Path, help=argparse.SUPPRESS)
     found = parser.parse_args()
     if unknown := [part for part in found.parts if part not in PARTS]:
-        parser.error(f"no part {', '.join(unknown)}; there are {', '.join(PARTS)}")
+        parser.error(f"unknown part {', '.join(unknown)}; choose from {', '.join(PARTS)}")
     return found
 
 

@@ -160,7 +160,7 @@ def main() -> None:
     )
     parser.add_argument("--rounds", type=int, default=100, help="rounds per variant (100)")
     parser.add_argument("--directory", type=Path, help="a directory on the disk to measure")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the rows to this file")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="Write the results to this file.")
     arguments = parser.parse_args()
     logging.getLogger("conveyor_raft").setLevel(logging.ERROR)
     print(f"aiosqlite {aiosqlite.__version__}, SQLite {sqlite3.sqlite_version}")

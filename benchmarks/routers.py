@@ -1,19 +1,18 @@
-"""The routers under many pipelines, sidecars, replicas and partitions.
+"""Benchmark the routers with many pipelines, sidecars, replicas and partitions.
 
     nox -s bench -- routers [PART ...] [--size 1000] [--seconds 60] [--json FILE] [--plot FILE]
 
-Parts, each with a module in `control/` that says what it measures and how:
+The modules in `control/` describe the parts:
 
-    pipelines    three routers take pipelines, whose services are missing or run them, and answer
-                 commands; each of four times for so many seconds
-    sidecars     that many sidecars register at the same moment, and lose their leader
-    secured      the same, and commands beside waiting pipelines, where everybody has a certificate
-    tables       one pipeline over that many replicas: until every sidecar has its table
-    planning     the leader's planner alone, in processor time and in function calls
-    partitions   a source with four times as many partitions beside one sidecar
+    pipelines    three routers serve commands with SIZE waiting or running pipelines
+    sidecars     SIZE sidecars register at once, and then the leader is killed
+    secured      `sidecars` and the waiting pipelines, with mutual TLS
+    tables       routing tables are distributed to SIZE replicas of one pipeline
+    planning     the leader's planner alone, in CPU time and in function calls
+    partitions   one sidecar reads a source with 4 x SIZE partitions
 
-All if none is named. A row's baseline is the same work at a tenth of the size, so its ratio says
-how the cost grows: ten is in step with the work. `--plot` draws that.
+All parts run by default. A row's baseline is the same work at a tenth of the size, so a ratio of 10
+is linear growth. `--plot` draws the ratios.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ Rows = list[dict[str, Any]]
 
 
 def and_a_tenth(measure: Callable[[int], Coroutine[Any, Any, Rows]], size: int) -> Rows:
-    """Measure a tenth of the size and all of it; return the rows of all."""
+    """Return the rows for `size`, with a tenth of the size as their baseline."""
     tenth = asyncio.run(measure(size // 10))
     return growth.beside(asyncio.run(measure(size)), tenth)
 
@@ -62,18 +61,21 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("parts", nargs="*", metavar="PART", help=f"of {', '.join(PARTS)}")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the rows to this file")
-    parser.add_argument("--size", type=int, default=1_000, help="of the load (default: 1000)")
+    parser.add_argument("parts", nargs="*", metavar="PART", help=f"Any of {', '.join(PARTS)}.")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="Write the results to this file.")
+    parser.add_argument("--size", type=int, default=1_000, help="Load size (default: 1000).")
     parser.add_argument(
-        "--seconds", type=float, default=60.0, help="for which `pipelines` looks on (default: 60)"
+        "--seconds",
+        type=float,
+        default=60.0,
+        help="Idle time of each `pipelines` run (default: 60).",
     )
     parser.add_argument(
         "--plot", type=Path, metavar="FILE", help="draw how costs grow (.svg or .png)"
     )
     options = parser.parse_args()
     if unknown := [part for part in options.parts if part not in PARTS]:
-        parser.error(f"no part {', '.join(unknown)}; there are {', '.join(PARTS)}")
+        parser.error(f"unknown part {', '.join(unknown)}; choose from {', '.join(PARTS)}")
     rows: Rows = []
     for part in options.parts or PARTS:
         found = PARTS[part](options.size, options.seconds)

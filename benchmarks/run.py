@@ -1,12 +1,12 @@
-"""Run benchmarks and save their rows.
+"""Run benchmarks and save their results.
 
     nox -s bench -- [NAME ...] [--json FILE]
-    nox -s bench -- NAME [--json FILE] [what this one takes, such as its parts: see NAME --help]
+    nox -s bench -- NAME [--json FILE] [its own arguments: see NAME --help]
 
-Each benchmark is a script beside this one that takes `--json FILE` and writes a list of rows
-`{bench, case, metric, unit, median, min, max, runs, baseline, ratio}`: a median over the runs, and
-its ratio to a peer or a limit measured in the same run. Each prints its own figures, and what it
-skipped with the reason. `control` stands for all whose names begin with `control_`, and so on.
+Each benchmark is a script in this directory that accepts `--json FILE` and writes a list of rows
+`{bench, case, metric, unit, median, min, max, runs, baseline, ratio}`. A row has the median over
+the runs, and its ratio to a baseline from the same run. Each script prints its figures and what it
+skipped. A prefix such as `control` selects all benchmarks whose names start with `control_`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ HERE = Path(__file__).resolve().parent
 
 
 def benchmarks() -> list[str]:
-    """Return the names of the benchmarks: the scripts in this folder."""
+    """Return the names of the benchmarks, which are the scripts in this directory."""
     return sorted(path.stem for path in HERE.glob("*.py") if path.name != Path(__file__).name)
 
 
@@ -36,11 +36,13 @@ def main() -> int:
         add_help=False,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("-h", "--help", action="store_true", help="show this, or that of NAME")
     parser.add_argument(
-        "names", nargs="*", metavar="NAME", help=f"of {', '.join(names)}; all if none"
+        "-h", "--help", action="store_true", help="Show this help, or that of NAME."
     )
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the rows to this file")
+    parser.add_argument(
+        "names", nargs="*", metavar="NAME", help=f"Any of {', '.join(names)} (default: all)."
+    )
+    parser.add_argument("--json", type=Path, metavar="FILE", help="Write the results to this file.")
     arguments, further = parser.parse_known_args()
     wanted: list[str] = []
     parts: list[str] = []

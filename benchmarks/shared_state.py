@@ -1,10 +1,10 @@
-"""What further instances give a transform whose state is in PostgreSQL, in records a second.
+"""Measure how a transform with state in PostgreSQL scales with the number of instances.
 
     nox -s bench -- shared_state [CASE ...] [--instances 1 2 4] [--wait-ms 5] [--json FILE]
 
 Each instance is a process that is called without a sidecar, with the records of its own keys. The
-handler waits for each record, as one that asks another system does, so the number of processors
-matters little. Each case is compared with one instance.
+handler waits for each record, as if it called another system, so the number of cores matters
+little. The baseline is one instance.
 """
 
 from __future__ import annotations
@@ -45,22 +45,22 @@ ORIGIN = Origin("bench", "events", "0")
 
 
 class Run(NamedTuple):
-    """What all instances of one measurement do."""
+    """The parameters shared by all instances of one measurement."""
 
     uri: str
     case: str
     instances: int
     wait_s: float
     calls: int
-    """Of each instance."""
+    """Calls per instance."""
     ready: Any
-    """A barrier of all of them."""
+    """A barrier at which the instances start together."""
     reached: Any
-    """A list with the first offset that each has not done."""
+    """Each instance's first unprocessed offset."""
 
 
 def instance(run: Run, number: int) -> tuple[float, float]:
-    """Be one instance; return when it began, and when it was done."""
+    """Run one instance, and return its start and end times."""
 
     @transform(database=PostgresDatabase(run.uri))
     def counted(key: int, state: State) -> Iterator[object]:
@@ -100,7 +100,7 @@ def instance(run: Run, number: int) -> tuple[float, float]:
 
 
 def measure(uri: str, case: str, instances: int, wait_s: float, calls: int) -> float:
-    """Return the records a second of all instances together."""
+    """Return the combined records per second of all instances."""
     context = multiprocessing.get_context("spawn")
     with context.Manager() as shared, ProcessPoolExecutor(instances, context) as processes:
         barrier, reached = shared.Barrier(instances, timeout=120), shared.list([0] * instances)
@@ -112,16 +112,16 @@ def measure(uri: str, case: str, instances: int, wait_s: float, calls: int) -> f
 
 
 def main() -> int:
-    """Measure, and tell."""
+    """Run the benchmark and return the exit code."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     said = "; ".join(f"{name}: {what}" for name, what in CASES.items())
-    parser.add_argument("cases", nargs="*", metavar="CASE", help=f"{said}; all if none")
+    parser.add_argument("cases", nargs="*", metavar="CASE", help=f"{said} (default: all).")
     parser.add_argument("--instances", type=int, nargs="+", default=[1, 2, 4])
-    parser.add_argument("--wait-ms", type=float, default=5, help="of the handler for each record")
-    parser.add_argument("--calls", type=int, default=30, help="of each instance")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the rows to this file")
+    parser.add_argument("--wait-ms", type=float, default=5, help="Handler delay per record.")
+    parser.add_argument("--calls", type=int, default=30, help="Calls per instance.")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="Write the results to this file.")
     options = parser.parse_args()
     if unknown := set(options.cases) - CASES.keys():
         parser.error(f"no case {min(unknown)}; there are {', '.join(CASES)}")

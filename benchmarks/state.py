@@ -1,9 +1,9 @@
-"""What a state in SQLite costs a transform, in processor time for a record.
+"""Measure the CPU time per record of transforms with state in SQLite.
 
     nox -s bench -- state [--records 20000] [--runs 3] [--noted] [--json FILE]
 
-The transforms are the queries of `examples/nexmark`. Each gets the same calls, whose watermark is 5
-seconds behind. `pass_through` remembers nothing, and is what the others compare with.
+The transforms are the queries of `examples/nexmark`. Each gets the same calls, with a watermark
+that lags by 5 seconds. The stateless `pass_through` is the baseline.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ BEHIND = timedelta(seconds=5)
 
 
 def calls_of(events: Any, stage: str, run: int, records: int) -> list[TransformRequest]:
-    """Return the calls of one run; each run is a pipeline of its own, with a state of its own."""
+    """Return the calls of one run. Each run is a separate pipeline with its own state."""
     origin, calls = Origin("bench", "nexmark", str(run)), []
     for first in range(0, records, CALL_RECORDS):
         numbers = range(first, min(first + CALL_RECORDS, records))
@@ -62,7 +62,7 @@ def calls_of(events: Any, stage: str, run: int, records: int) -> list[TransformR
 async def measure(
     names: list[str], records: int, runs: int, *, noted: bool
 ) -> dict[str, list[float]]:
-    """Return microseconds of processor time for a record, by query."""
+    """Return microseconds of CPU time for a record, by query."""
     found: defaultdict[str, list[float]] = defaultdict(list)
     with tempfile.TemporaryDirectory() as folder:
         os.environ["NEXMARK_STATE"] = str(Path(folder) / "state.sqlite")
@@ -88,16 +88,16 @@ async def measure(
 
 
 def main() -> int:
-    """Measure, and tell."""
+    """Run the benchmark and return the exit code."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("queries", nargs="*", help="such as hot_items; all if none")
-    parser.add_argument("--records", type=int, default=20_000, help="of each run")
+    parser.add_argument("queries", nargs="*", help="Queries such as hot_items (default: all).")
+    parser.add_argument("--records", type=int, default=20_000, help="Records per run.")
     parser.add_argument("--runs", type=int, default=3)
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the rows to this file")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="Write the results to this file.")
     parser.add_argument(
-        "--noted", action="store_true", help="as after a checkpoint: changes are noted"
+        "--noted", action="store_true", help="Track changes, as after a checkpoint."
     )
     options = parser.parse_args()
     found = asyncio.run(

@@ -1,10 +1,10 @@
-"""One sidecar process against several beside the same services: records a second, processor time.
+"""Compare the throughput and CPU time of a sidecar with one and with several workers.
 
     nox -s bench -- workers [--json FILE] [--workers N ...] [--runs N] [--count N]
 
-A source with four partitions and two sinks, all plain, with one sidecar beside them. `passed on`:
-all records go to one sink; `conditions`: the sidecar looks at each record to see which of the two
-gets it, so that it has most of the work. The sidecars take turns on the same machine.
+One sidecar serves a source with four partitions and two sinks, all plain gRPC services. In `passed
+on`, all records go to one sink. In `conditions`, the sidecar evaluates edge conditions for each
+record, so it does most of the work. The variants alternate on the same machine.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ TIMEOUT_S = 120.0
 
 
 class Beside:
-    """A router, two services, and the sidecar beside them."""
+    """A router, the services and their sidecar."""
 
     def __init__(self, folder: Path, workers: int, stack: AsyncExitStack) -> None:
         self.workers = workers
@@ -60,7 +60,7 @@ class Beside:
         self.admin: RouterAdminClient
 
     async def connect(self, stack: AsyncExitStack) -> None:
-        """Wait until all of the sidecar's processes are known."""
+        """Wait until all of the sidecar's workers have registered."""
         channel = await stack.enter_async_context(LeaderChannel(self._cluster.router_addresses))
         self.admin = RouterAdminClient(channel)
 
@@ -68,7 +68,8 @@ class Beside:
             with suppress(ControlError):
                 sidecars = (await self.admin.list("Sidecar")).resources
                 known = sum(len(one.sidecar.service_ids) for one in sidecars)
-                return known == len(SERVICES) - 1 + self.workers  # all read from the source
+                # Every worker registers the source.
+                return known == len(SERVICES) - 1 + self.workers
             return False
 
         await wait_until(
@@ -76,7 +77,7 @@ class Beside:
         )
 
     async def carry(self, name: str, case: str, count: int) -> tuple[float, float]:
-        """Take the records of all partitions through; return seconds, and those of processors."""
+        """Run a pipeline to completion; return the elapsed and the sidecar's CPU seconds."""
         stages = [
             {"id": "source", "source": "source", "config": {"count": str(count)}},
             *({"id": edge["to"], "sink": edge["to"]} for edge in EDGES[case]),
@@ -102,7 +103,7 @@ class Beside:
 
 
 async def measure(options: argparse.Namespace) -> list[dict[str, object]]:
-    """Let the sidecars take turns; the first turn only warms them up."""
+    """Measure each worker count in turn. The first round is a warm-up."""
     found: dict[tuple[str, int], list[tuple[float, float]]] = defaultdict(list)
     async with AsyncExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
@@ -143,10 +144,10 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the rows to this file")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="Write the results to this file.")
     parser.add_argument("--workers", nargs="+", type=int, default=(1, 2))
-    parser.add_argument("--runs", type=int, default=3, help="for medians")
-    parser.add_argument("--count", type=int, default=250_000, help="records of each partition")
+    parser.add_argument("--runs", type=int, default=3, help="Runs per case.")
+    parser.add_argument("--count", type=int, default=250_000, help="Records per partition.")
     options = parser.parse_args()
     ends_in_order()
     rows = asyncio.run(measure(options))

@@ -31,7 +31,7 @@ CLIENTS = (1, 64)
 CHANNELS = 4
 METHOD = "/etcdserverpb.KV/Put"
 START_ETCD_SECONDS = 30.0
-PROCESSOR_TIME = "processor time, all nodes"
+PROCESSOR_TIME = "CPU time, all nodes"
 FIGURES = (("rate", "calls/s"), ("p50", "ms"), ("p99", "ms"), (PROCESSOR_TIME, "µs/call"))
 
 

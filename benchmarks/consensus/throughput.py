@@ -41,9 +41,9 @@ FIGURES = (
     ("rate", "commits/s"),
     ("p50", "ms"),
     ("p99", "ms"),
-    ("processor time, all nodes", "µs/commit"),
-    ("processor time, leader", "µs/commit"),
-    ("processor time, each follower", "µs/commit"),
+    ("CPU time, all nodes", "µs/commit"),
+    ("CPU time, leader", "µs/commit"),
+    ("CPU time, each follower", "µs/commit"),
 )
 
 
@@ -228,9 +228,9 @@ def measure_once(cluster: Cluster, case: int, seconds: float) -> dict[str, float
     commits = max(found["rate"] * (time.monotonic() - began), 1)
     spent = {number: used(node) - before[number] for number, node in cluster.nodes.items()}
     followers = [one for number, one in spent.items() if number != leader.number]
-    found["processor time, all nodes"] = sum(spent.values()) / commits
-    found["processor time, leader"] = spent[leader.number] / commits
-    found["processor time, each follower"] = statistics.mean(followers) / commits
+    found["CPU time, all nodes"] = sum(spent.values()) / commits
+    found["CPU time, leader"] = spent[leader.number] / commits
+    found["CPU time, each follower"] = statistics.mean(followers) / commits
     return found
 
 
@@ -261,9 +261,9 @@ def run(runs: int, seconds: float) -> list[dict[str, Any]]:
             rates = [one["rate"] for one in measured]
             baseline = _median(durable, proposers, "rate")
             rows.append(row(f"{name}, PySyncObj flushing", "rate", "commits/s", rates, baseline))
-        spent = [one["processor time, all nodes"] for one in measured]
+        spent = [one["CPU time, all nodes"] for one in measured]
         case = f"{name}, in rounds of Python"
-        rows.append(row(case, "processor time, all nodes", "µs/commit", spent, python_us))
+        rows.append(row(case, "CPU time, all nodes", "µs/commit", spent, python_us))
         if proposers == 1:
             rows.append(in_flushes(name, measured, flush_ms))
     return rows

@@ -98,7 +98,7 @@ async def _committed(
         ("all committed after", "s"): seconds,
         ("longest time without a heartbeat", "s"): silence_s,
         ("log entries", ""): (await admin.cluster_status()).commit_index - entries,
-        **{(f"processor time, {name}", "s"): value for name, value in used.items()},
+        **{(f"CPU time, {name}", "s"): value for name, value in used.items()},
     }
 
 
@@ -124,7 +124,7 @@ def main() -> int:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--partitions", nargs="+", type=int, default=PARTITIONS)
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the rows to this file")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="Write the results to this file.")
     parser.add_argument("--serve", type=int, metavar="N", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.serve:

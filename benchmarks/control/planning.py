@@ -138,7 +138,7 @@ def names_of(number: int) -> list[str]:
 
 
 def processor_ms(work: Callable[[], object]) -> float:
-    """Return the processor time of a call in milliseconds."""
+    """Return the CPU time of a call in milliseconds."""
     begun = time.thread_time()
     work()
     return (time.thread_time() - begun) * 1_000
@@ -161,7 +161,7 @@ class Cost(NamedTuple):
     """The number of repetitions."""
 
 
-TIME = Cost("processor time", "ms", processor_ms, runs=9)
+TIME = Cost("CPU time", "ms", processor_ms, runs=9)
 CALLS = Cost("work", "function calls", calls, runs=3)
 
 

@@ -481,8 +481,8 @@ async def storm(
         ("registrations repeated", ""): began["repeated"] + after["registrations"]["sent"],
         ("registration, p99", "ms"): began["p99_ms"],
         ("log entries", ""): entries,
-        ("routers' processor time to register", "s"): used_to_register,
-        ("sidecars' processor time to register", "s"): began["client_processor_seconds"],
+        ("routers' CPU time to register", "s"): used_to_register,
+        ("sidecars' CPU time to register", "s"): began["client_processor_seconds"],
         ("recorded as silent", ""): len(verdicts.silent),
         ("not healthy in the end", ""): sidecars - recorded.get("healthy", 0),
         ("heartbeat, p99", "ms"): after["heartbeats"]["p99_ms"],
@@ -491,8 +491,8 @@ async def storm(
     }
     if heard is not None:
         figures["all heartbeats answered by the next leader after", "s"] = heard["seconds"]
-        figures["routers' processor time until then", "s"] = used_to_hear
-        figures["sidecars' processor time until then", "s"] = heard["client_processor_seconds"]
+        figures["routers' CPU time until then", "s"] = used_to_hear
+        figures["sidecars' CPU time until then", "s"] = heard["client_processor_seconds"]
         figures["heartbeats sent until then", ""] = heard["sent"]
         figures["not heard by the next leader", ""] = heard["unheard"]
     measured = {key: [float(value)] for key, value in figures.items()}
@@ -518,7 +518,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--sidecars", type=int, nargs="+", default=[100, 1000])
     parser.add_argument("--services", type=int, default=2, help="Services per sidecar.")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the rows to this file")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="Write the results to this file.")
     parser.add_argument("--secured", action="store_true", help="Use mutual TLS.")
     parser.add_argument("--serve", help=argparse.SUPPRESS)
     parser.add_argument("--name", help=argparse.SUPPRESS)

@@ -293,7 +293,7 @@ def run(sidecars: int = 1_000) -> list[dict[str, Any]]:
             )
             for metric, unit, key in (
                 ("until every sidecar has its table", "s", "seconds"),
-                ("processor time of the router", "s", "processor_s"),
+                ("CPU time of the router", "s", "processor_s"),
                 ("sent to sidecars", "MB", "megabytes"),
             )
         ]
@@ -306,7 +306,7 @@ def run_answers(pipelines: int = 1_000) -> list[dict[str, Any]]:
     return [
         rows.row(
             f"conveyor {command}, {pipelines:,} pipelines",
-            "processor time of router and command",
+            "CPU time of router and command",
             "s",
             [took],
             few[command],
@@ -321,7 +321,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--sidecars", type=int, default=1_000)
     parser.add_argument("--pipelines", type=int, default=1_000)
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the rows to this file")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="Write the results to this file.")
     options = parser.parse_args()
     found = run(options.sidecars) + run_answers(options.pipelines)
     rows.save(found, options.json)

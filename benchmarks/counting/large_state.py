@@ -73,8 +73,8 @@ async def _command(site: Site, *words: str) -> tuple[dict[str, Any], Figures]:
     figures = {
         ("duration", "s"): [time.monotonic() - began],
         ("pipeline paused", "s"): [told["rested_seconds"]],
-        ("processor time of the command", "s"): [own_s],
-        ("processor time of the transform", "s"): [processor_seconds(service) - before],
+        ("CPU time of the command", "s"): [own_s],
+        ("CPU time of the transform", "s"): [processor_seconds(service) - before],
         ("memory of the command", "MiB"): [own_mib],
         ("memory of the transform", "MiB"): [service_mib],
     }

@@ -148,7 +148,7 @@ class Site:
         process.start()
         try:
             await wait_until(
-                lambda: "rested" in process.tail(),
+                lambda: "was paused for" in process.tail(),
                 "a checkpoint",
                 timeout_seconds=TIMEOUT_S,
                 needs=[process],

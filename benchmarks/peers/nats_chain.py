@@ -25,7 +25,7 @@ async def publish(stream, subject: str, values: list[bytes]) -> None:
 
 
 async def taken(stream, subject: str, count: int):
-    """Yield what a durable consumer gets, batch by batch."""
+    """Yield a durable consumer's messages in batches."""
     subscription = await stream.pull_subscribe(subject, durable=f"{subject}-reader")
     seen = 0
     while seen < count:

@@ -1,4 +1,4 @@
-"""A cluster of real processes together with clients that know it."""
+"""A cluster of real processes, with clients connected to it."""
 
 from __future__ import annotations
 
@@ -56,13 +56,13 @@ class Deployment:
         return self.cluster.router_addresses[int(router.name.rpartition("-")[2]) - 1]
 
     async def status_of(self, router: LocalProcess) -> ClusterStatusResponse | None:
-        """Return what one router says of the cluster; None while it does not answer."""
+        """Return one router's view of the cluster, or None if it does not respond."""
         with contextlib.suppress(ControlError):
             return await self.admin.cluster_status(endpoint=self.address(router))
         return None
 
     async def leader(self, timeout_seconds: float = 30.0) -> LocalProcess:
-        """Wait for a living router that says it leads and has committed in its term."""
+        """Wait for a running router that is the leader and has committed in its term."""
         found: list[LocalProcess] = []
 
         async def leads() -> bool:
@@ -92,7 +92,7 @@ class Deployment:
         )
 
     async def register(self, name: str) -> None:
-        """Write one command through the log: a service that nothing runs, with a long lease."""
+        """Commit one command to the log, by registering a fake service with a long lease."""
         description = ServiceDescription(name=name, kind=KIND_SOURCE)
         await self.registry.register(name, description, "127.0.0.1:1", lease_s=LEASE_SECONDS)
 
@@ -101,10 +101,7 @@ class Deployment:
         return {service.service_id for service in await self.registry.list_services()}
 
     async def conveyor(self, *arguments: str, expect: int | None = 0) -> str:
-        """Run the `conveyor` command as a person would; return what it printed.
-
-        What it says on standard error (warnings, refusals) comes after that on standard output.
-        """
+        """Run `conveyor` in a subprocess; return its standard output, then its standard error."""
         command = [program("conveyor"), "--endpoint", self.cluster.endpoints, *arguments]
         done = await asyncio.create_subprocess_exec(
             *command,
@@ -125,7 +122,7 @@ class Deployment:
         return done.exit_code, done.output
 
     async def tells(self, words: str, *arguments: str, timeout_seconds: float = 60.0) -> str:
-        """Repeat a `conveyor` command until it says these words; return all of it."""
+        """Repeat a `conveyor` command until its output contains `words`; return the output."""
         last = ""
 
         async def told() -> bool:
@@ -140,15 +137,16 @@ class Deployment:
         return last
 
     async def apply(self, text: str, expect: int = 0) -> str:
-        """Apply manifests given as text; return what the command said."""
+        """Apply manifests given as text, and return the command's output."""
         path = self.cluster.directory / "manifest.yaml"
         path.write_text(text)
         return await self.conveyor("apply", "-f", str(path), expect=expect)
 
     async def apply_documents(self, text: str) -> bool:
-        """Apply manifests given as text, without the command and what it has to import.
+        """Apply manifests through the API, which avoids the CLI's start-up time.
 
-        Returns whether they were taken: what a pipeline insists on may not be known yet.
+        Returns whether they were accepted. A pipeline may require services that are not registered
+        yet.
         """
         path = self.cluster.directory / f"manifest-{next(self._numbers)}.yaml"
         path.write_text(text)
@@ -157,13 +155,13 @@ class Deployment:
         return all(one.outcome != APPLY_OUTCOME_REFUSED for one in answer.documents)
 
     async def phase(self, pipeline: str) -> str:
-        """Return a pipeline's phase, empty while the leader does not answer."""
+        """Return a pipeline's phase, or an empty string if the leader does not respond."""
         with contextlib.suppress(ControlError):
             return (await self.admin.pipeline_status(pipeline)).summary.phase
         return ""
 
     async def is_completed(self, pipeline: str) -> bool:
-        """Whether a pipeline has come to its end."""
+        """Return whether a pipeline has completed."""
         return await self.phase(pipeline) == "Completed"
 
     async def wait_for_phase(
@@ -182,7 +180,7 @@ class Deployment:
         )
 
     async def wait_for_services(self, count: int, timeout_seconds: float = 60.0) -> None:
-        """Wait until so many services are registered."""
+        """Wait until at least `count` services are registered."""
 
         async def known() -> bool:
             with contextlib.suppress(ControlError):

@@ -1,4 +1,4 @@
-"""Every RPC that Conveyor has, from the descriptors, with requests about what a test says."""
+"""List every Conveyor RPC from the protobuf descriptors, and build requests for them."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Rpc(NamedTuple):
 
     @property
     def path(self) -> str:
-        """How it is called."""
+        """The gRPC method path."""
         return f"/{self.service}/{self.name}"
 
     @property
@@ -40,7 +40,7 @@ class Rpc(NamedTuple):
 
     @property
     def response(self) -> type[Message]:
-        """The class of its answers."""
+        """The class of its responses."""
         return GetMessageClass(self.descriptor.output_type)
 
 
@@ -60,7 +60,7 @@ def every_rpc() -> list[Rpc]:
 
 
 def request_about(rpc: Rpc, texts: Mapping[str, str], document: Mapping[str, Any]) -> Message:
-    """Return a request with something in every field: texts by the names of the fields."""
+    """Return a request with its string fields filled from `texts`, by field name."""
     message = rpc.request()
     _fill(message, texts, json.dumps(document).encode(), DEPTH_MAX)
     return message
@@ -88,7 +88,7 @@ def _fill(message: Any, texts: Mapping[str, str], document: bytes, depth: int) -
 
 
 def text_fields(message: Any) -> Iterator[tuple[str, Callable[[Any, str], None]]]:
-    """Find the texts of a message: where each is, and what writes another one into a copy."""
+    """Yield the path of each string field, with a function that sets it in a copy."""
     for field, value in message.ListFields():
         if field.type == FieldDescriptor.TYPE_STRING:
             if field.is_repeated:

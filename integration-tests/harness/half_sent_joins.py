@@ -1,4 +1,4 @@
-"""Requests to join a cluster that never arrive, from a machine of their own."""
+"""Incomplete join requests, sent from a second loopback address."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ ELSEWHERE = "127.0.0.9"
 
 @asynccontextmanager
 async def half_sent_joins(router: str, security: CallSecurity, count: int) -> AsyncIterator[None]:
-    """Have so many requests under way of which the router has seen the beginning alone."""
+    """Hold `count` join requests open without sending their bodies."""
 
     async def never() -> AsyncIterator[bytes]:
         await asyncio.Event().wait()
@@ -46,7 +46,7 @@ async def half_sent_joins(router: str, security: CallSecurity, count: int) -> As
 
 @asynccontextmanager
 async def _from_elsewhere(address: str) -> AsyncIterator[str]:
-    """Give an address that leads to another one, which sees `ELSEWHERE` as who connects."""
+    """Yield the address of a relay that connects to `address` from `ELSEWHERE`."""
     host, _, port = address.rpartition(":")
 
     ends: list[asyncio.StreamWriter] = []

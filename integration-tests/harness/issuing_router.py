@@ -1,7 +1,6 @@
-"""A router within the test's process, with TLS on both ports, and certificates for whoever calls.
+"""An in-process router with TLS on both ports, and a CA that issues callers' certificates.
 
-Tests can look into it. Where memory and time are measured it is a process of its own instead, see
-`secured_router`.
+Tests can inspect it. Tests that measure memory or time use `secured_router` instead.
 """
 
 from __future__ import annotations
@@ -27,12 +26,12 @@ from conveyor_router.node import RouterProcess
 from harness.obedient_nodes import free_addresses
 
 LEASE_S = 3.0
-"""Of sidecars."""
+"""The duration of a sidecar's lease."""
 ANN = Principal(Role.OPERATOR, "ann")
 
 
 class IssuingRouter:
-    """A running router; its authority issues whatever a test wants to show it."""
+    """A running router, with a CA that issues any certificate a test needs."""
 
     def __init__(self, folder: Path) -> None:
         self.issuer = Authority("conveyor")
@@ -51,21 +50,21 @@ class IssuingRouter:
         )
 
     def issue(self, who: Principal, **fields: Any) -> Issued:
-        """Issue somebody's certificate."""
+        """Issue a certificate for a principal."""
         names = who.dns_names("conveyor")
         return self.issuer.issue(uris=[who.uri("conveyor")], dns_names=names, **fields)
 
     def security(self, issued: Issued) -> CallSecurity:
-        """Return what calls need that present a certificate."""
+        """Return the call credentials for a certificate."""
         presented = Presented(self.issuer.pem, issued.key, issued.certificate)
         return CallSecurity(router_name("conveyor"), lambda: presented)
 
     def channel(self, who: Principal) -> LeaderChannel:
-        """Return a channel for somebody who has a proper certificate."""
+        """Return a channel with a valid certificate for a principal."""
         return LeaderChannel([self.address], security=self.security(self.issue(who)))
 
     def dial(self, issued: Issued | None, address: str = "") -> grpc.aio.Channel:
-        """Return a channel as foreign programs make it; None: without a certificate."""
+        """Return a plain grpcio TLS channel, with no client certificate if `issued` is None."""
         pair = () if issued is None else (issued.key, issued.certificate)
         override = ("grpc.ssl_target_name_override", "node-1.raft.conveyor")
         return grpc.aio.secure_channel(
@@ -86,7 +85,7 @@ async def code_of(call: Any) -> grpc.StatusCode:
 
 @asynccontextmanager
 async def issuing_router(folder: Path) -> AsyncIterator[IssuingRouter]:
-    """Run a router that leads, and of which everybody has to prove who he is."""
+    """Run a router that requires mutual TLS, and yield it once it is the leader."""
     router, stopping = IssuingRouter(folder), asyncio.Event()
     running = asyncio.create_task(RouterProcess(router.settings, version="test").run(stopping))
     try:

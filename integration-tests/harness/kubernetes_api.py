@@ -1,11 +1,11 @@
-"""A double of the Kubernetes API server: what its documentation promises to clients, in memory.
+"""An in-memory fake of the Kubernetes API server, with its documented guarantees.
 
-- Each change has a new `resourceVersion`. A list says up to which one it goes, a watch goes on from
-  there, with bookmarks; what was forgotten (`compact`) is answered with 410.
-- An update with an old `resourceVersion` is a conflict (409). `metadata.generation` grows with the
-  specification alone; `/status` changes the status alone, and everything else leaves it.
-- An object with finalizers stays, marked, until the last of them is taken off.
-- TokenReview says what `tokens` holds; without the server's own token nobody is served.
+- Each change has a new `resourceVersion`. A list returns the current one, and a watch continues
+  from it, with bookmarks. A version removed by `compact` gets 410.
+- An update with an old `resourceVersion` gets 409. `metadata.generation` increases only when the
+  spec changes. Only `/status` changes the status, and it changes nothing else.
+- A deleted object remains, marked, until its last finalizer is removed.
+- TokenReview responds from `tokens`. Requests without the server's own token are rejected.
 
     async with KubernetesApi() as api:
         api.create("pipelines", {...})
@@ -35,7 +35,7 @@ BOOKMARK_S = 0.2
 
 
 class RefusalError(Exception):
-    """An answer that is an error, as `kubectl` would show it."""
+    """An error response, in the form of a Kubernetes `Status`."""
 
     def __init__(self, code: int, reason: str, message: str) -> None:
         super().__init__(message)
@@ -53,16 +53,16 @@ class KubernetesApi:
     """Serves any kind of namespaced resource below `/apis/GROUP/VERSION` on a free port."""
 
     def __init__(self, folder: Path | None = None, at: socket.socket | None = None) -> None:
-        """Serve HTTPS if there is a folder, in which `ca.crt` and `token` are as in a pod.
+        """With `folder`, serve HTTPS and write `ca.crt` and `token` there, as in a pod.
 
-        With a bound socket the API is there, as `NAME`, instead of on a free port of loopback.
+        With the bound socket `at`, serve there as `NAME` instead of on a free loopback port.
         """
         self.folder = folder
         self._at = at
         self.tokens: dict[str, Object] = {}
         self.requests: list[tuple[str, str]] = []
         self.refuse: dict[str, int] = {}
-        """How many of the next requests with a method are answered with 500."""
+        """For each HTTP method, the number of upcoming requests that fail with 500."""
         self._objects: dict[tuple[str, str, str], Object] = {}
         self._events: list[tuple[int, str, str, Object]] = []
         self._version = 100
@@ -70,10 +70,10 @@ class KubernetesApi:
         self._changed = asyncio.Event()
         self._watches: list[web.Request] = []
 
-    # ------------------------------------------------------------------ as a cluster's people
+    # Test interface
 
     def know(self, token: str, account: str, pod: str = "a-pod") -> None:
-        """Have a token for Conveyor be that of a pod, whose account is `NAMESPACE:NAME`."""
+        """Register a pod's token for Conveyor. `account` is `NAMESPACE:NAME`."""
         known = {"pod-name": [pod], "pod-uid": [f"uid-{pod}"]}
         extra = {f"authentication.kubernetes.io/{key}": one for key, one in known.items()}
         user = {"username": f"system:serviceaccount:{account}", "extra": extra}
@@ -140,7 +140,7 @@ class KubernetesApi:
         return self._store("MODIFIED", key, old)
 
     def compact(self) -> None:
-        """Forget all changes until now, and end all watches: they begin again, too late."""
+        """Discard the change history and close all watches, so that resuming them fails."""
         self._version += 1
         self._oldest = self._version
         self._events.clear()
@@ -160,7 +160,7 @@ class KubernetesApi:
             "users": [{"name": "pod", "user": {"token": TOKEN}}],
         }
 
-    # ------------------------------------------------------------------ inside
+    # Storage
 
     def _found(self, key: tuple[str, str, str]) -> Object:
         if key not in self._objects:
@@ -187,7 +187,7 @@ class KubernetesApi:
             if kind == plural and namespace in (None, place):
                 yield one
 
-    # ------------------------------------------------------------------ over HTTP
+    # HTTP
 
     async def _answer(self, request: web.Request) -> web.StreamResponse:
         self.requests.append((request.method, request.path))

@@ -24,11 +24,11 @@ from conveyor_router.main import main
 token_review.POD_FILES = Path("{ACCOUNT}").resolve()
 main()
 """
-"""A router whose pod's own token is below the folder that it works in."""
+"""A router that reads its service account token from below its working directory."""
 
 
 class Kubelet:
-    """Each pod has a folder that stands for its `/`; ports are for the caller to choose."""
+    """Gives each pod a directory that acts as its `/`. The caller chooses the ports."""
 
     def __init__(self, api: Kubernetes, cluster: LocalCluster) -> None:
         self._api = api
@@ -39,7 +39,7 @@ class Kubelet:
         return self._cluster.directory / str(pod["metadata"]["name"])
 
     def run(self, pod: Data, name: str, addresses: Mapping[str, str]) -> LocalProcess:
-        """Start one container, with its variables, and these in the place of its addresses."""
+        """Start one container with its environment, overridden by `addresses`."""
         spec, meta, root = pod["spec"], pod["metadata"], self.root(pod)
         containers = [*spec.get("initContainers", ()), *spec["containers"]]
         (container,) = (one for one in containers if one["name"] == name)
@@ -97,7 +97,7 @@ class Kubelet:
 
 
 def is_serving(address: str, probe: Data) -> bool:
-    """Ask as the kubelet does: by gRPC, in the clear."""
+    """Run a plaintext gRPC health probe, as the kubelet does."""
     with grpc.insecure_channel(address) as channel:
         question = health_pb2.HealthCheckRequest(service=probe["grpc"].get("service", ""))
         try:

@@ -1,9 +1,8 @@
-"""A proxy between two sidecars that loses records and hides it.
+"""A proxy between two sidecars that silently loses records.
 
-It stands where a sidecar says that it listens and hands everything on, but for what `lose` asks
-for: a record out of a frame, with the frame's columns mended; a whole frame, with the sequences
-of all later ones mended; or all that is left of a lane. No count, length or sequence on the way
-tells of it.
+It listens at a sidecar's advertised address and forwards everything except what `lose` selects: one
+record of a frame, a whole frame, or the rest of a lane. It adjusts columns and sequence numbers, so
+no count, length or sequence reveals the loss.
 """
 
 from __future__ import annotations
@@ -23,10 +22,10 @@ _SERVICE = "conveyor.service.v1.DataPlane"
 
 
 class LossyProxy:
-    """Serves `address` and hands on to `target`.
+    """Listens at `address` and forwards to `target`.
 
     Attributes:
-        lost_at: Wall time of each loss, in seconds.
+        lost_at: The wall-clock time of each loss, in seconds.
     """
 
     def __init__(self, address: str, target: str) -> None:
@@ -42,9 +41,9 @@ class LossyProxy:
         self._server.add_insecure_port(address)
 
     def lose(self, what: str) -> None:
-        """Lose a `record` of the next frame that has several, the next `frame`, or the `rest`.
+        """Lose a `record` of the next multi-record frame, the next `frame`, or the `rest`.
 
-        That is the next frame and all that follow it on its lane, as if it were the last one.
+        `rest` means the next frame and all later ones on its lane.
         """
         self._wanted.append(what)
 
@@ -73,7 +72,7 @@ class LossyProxy:
         async for request in requests:
             message = wire.LaneMessage.FromString(request)
             if message.HasField("hello"):
-                message.hello.ClearField("carriers")  # another way would lead past this one
+                message.hello.ClearField("carriers")  # Other transports would bypass the proxy.
             kept = [one for data in message.data for one in self._left_of(data, swallowed)]
             del message.data[:]
             message.data.extend(kept)

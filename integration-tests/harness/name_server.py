@@ -1,9 +1,9 @@
-"""A name server as pods have one: short names are searched for in the domains of the cluster.
+"""A DNS server like that of a pod, with the cluster's search domains.
 
     with name_server(hosts, {"conveyor-router.etl.svc.cluster.local": "10.77.0.1"}):
-        ...     # processes that start now on `hosts` ask it
+        ...     # processes started on `hosts` use it
 
-It knows IPv4 addresses, and answers at once that there is no other name.
+It serves IPv4 addresses, and responds to unknown names with NXDOMAIN.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def name_server(
         folder = _FILES / host.name
         folder.mkdir(parents=True, exist_ok=True)
         (folder / "resolv.conf").write_text(lines)
-        # Without names of this machine's own.
+        # Hide this machine's own host names.
         (folder / "hosts").write_text("127.0.0.1 localhost\n")
 
     def listen() -> socket.socket:
@@ -65,7 +65,7 @@ def _serve(listening: socket.socket, names: Mapping[str, str]) -> None:
 
 
 def answer(question: bytes, names: Mapping[str, str]) -> bytes:
-    """Return the answer to a question for one name (RFC 1035, section 4)."""
+    """Return the response to a query for one name (RFC 1035, section 4)."""
     labels, at = [], 12
     while length := question[at]:
         labels.append(question[at + 1 : at + 1 + length].decode().lower())

@@ -1,8 +1,8 @@
-"""A network of one's own: a namespace for each host, all on one bridge, on this machine.
+"""A private network on this machine: one namespace per host, all on one bridge.
 
-Rules kept: everything is inside namespaces whose names begin with a word of their own (`cvn`, the
-process id), so nothing of it is seen outside, two networks do not meet, and deleting the namespaces
-deletes all; they are deleted whatever happens in between. Needs root, and says so if it is missing.
+The namespaces are named with `cvn` and the process ID, so networks are isolated from the machine
+and from each other. Deleting the namespaces, which always happens on exit, removes everything.
+Requires root.
 """
 
 from __future__ import annotations
@@ -39,21 +39,22 @@ class Host:
         self.filter = self.within(PacketFilter)
 
     def command(self, *words: str) -> list[str]:
-        """Return the command that runs these words on the host, in the process that is started."""
+        """Return a command that runs `words` on this host, without an intermediate process."""
         return ["ip", "netns", "exec", self.name, *words]
 
     def knows(self, names: Mapping[str, str]) -> None:
-        """Resolve these host names to these addresses, for processes here that start after the
-        first call; a later call changes it for them, too.
+        """Set the host's name resolution.
+
+        It affects processes started after the first call. Later calls also update those processes.
         """
-        # `ip netns exec` lays the file over /etc/hosts: it must exist, and stay the same file.
+        # `ip netns exec` bind-mounts the file over /etc/hosts, so it must exist and keep its inode.
         hosts = _FILES / self.name / "hosts"
         hosts.parent.mkdir(parents=True, exist_ok=True)
         lines = [f"{address} {name}\n" for name, address in names.items()]
         hosts.write_text("".join(["127.0.0.1 localhost\n", *lines]))
 
     def within(self, function: Callable[[], T]) -> T:
-        """Call the function in a thread that is on this host: sockets that it makes are, too."""
+        """Call a function in a thread in this host's namespace, so that its sockets are there."""
         outcome: list[T] = []
         failure: list[BaseException] = []
 
@@ -75,7 +76,7 @@ class Host:
 
 
 def why_not() -> str:
-    """Say why this machine cannot have networks of one's own; nothing if it can."""
+    """Return why network namespaces are unavailable, or an empty string."""
     if os.geteuid() != 0:
         return "network namespaces need root"
     if shutil.which("ip") is None:
@@ -90,7 +91,7 @@ def why_not() -> str:
 
 @contextmanager
 def network(count: int) -> Iterator[Sequence[Host]]:
-    """Make hosts that reach each other, at 10.77.0.1 and up; they go with the context."""
+    """Create connected hosts at 10.77.0.1 and up, and delete them on exit."""
     prefix = f"cvn{os.getpid()}x{next(_NETWORKS)}"
     bridge = f"{prefix}b"
     names = [f"{prefix}n{number}" for number in range(1, count + 1)]
@@ -118,7 +119,7 @@ def network(count: int) -> Iterator[Sequence[Host]]:
 
 
 def _sweep() -> None:
-    """Remove what a process has left behind that was killed before it could clean up."""
+    """Remove the namespaces of processes that were killed before they could clean up."""
     for path in _NAMES.glob("cvn*"):
         owner = re.fullmatch(r"cvn(\d+)x\d+(b|n\d+)", path.name)
         if owner is None or Path("/proc", owner[1]).exists():

@@ -1,15 +1,15 @@
-"""Five nodes on five hosts, all that can go wrong between them, and a check of what clients saw.
+"""Inject faults into five Raft nodes, and check that their history is linearizable.
 
     python -m harness.nemesis --runs 30 --seconds 40 --json FILE
 
-What for: partitions both ways and one way, loss, frozen and killed processes, and wall clocks that
-jump, against real processes with real disks, sockets and certificates, which are renewed on the
-way. Clients write, read and compare-and-set registers all the while; their history must be
-linearizable (Herlihy and Wing), and after the last fault all nodes must end in one state.
+The faults are two-way and one-way partitions, packet loss, paused and killed processes, and
+wall-clock jumps. The nodes are real processes with real disks, sockets and certificates, which are
+renewed during the run. Clients continuously write, read and compare-and-set registers. Their
+history must be linearizable (Herlihy and Wing), and all nodes must converge after the last fault.
 
-Rules kept: a seed draws the faults and their times; every run ends with all faults taken back; a
-history that could not be decided counts as a failure. Before the first run, one with reads that
-are knowingly not linearizable must be caught, or the harness itself is blind.
+A seed determines the faults and their timing, and every run ends with all faults healed. An
+undecided history counts as a failure. To validate the harness, a first run uses non-linearizable
+reads and must be caught.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ UNSAFE_READS = ("local",)
 
 @dataclass
 class Report:
-    """What one run was, and what was found."""
+    """The parameters and findings of one run."""
 
     seed: int
     verdict: str = ""
@@ -64,12 +64,12 @@ class Report:
 
     @property
     def good(self) -> bool:
-        """Whether nothing was wrong."""
+        """Whether the history is linearizable."""
         return self.verdict == Answer.LINEARIZABLE.value
 
 
 class Nemesis:
-    """Does harm to nodes, and takes it back."""
+    """Injects faults into nodes and heals them."""
 
     def __init__(
         self, nodes: Sequence[RaftHost], chance: random.Random, authority: Authority
@@ -95,7 +95,7 @@ class Nemesis:
             self.kinds["clocks jump"] = self._clocks_jump
 
     async def run(self, seconds: float) -> None:
-        """Do one kind of harm after the other, each kind about as often as any other."""
+        """Inject one fault at a time, using each kind about equally often."""
         end = time.monotonic() + seconds
         kinds: list[str] = []
         while time.monotonic() < end:
@@ -110,7 +110,7 @@ class Nemesis:
             await asyncio.sleep(self._chance.uniform(*_CALM_SECONDS))
 
     async def heal(self) -> None:
-        """Take all harm back; clocks stay where they are."""
+        """Heal all faults except clock jumps."""
         for node in self._nodes:
             node.host.filter.drop({})
             if node.paused:
@@ -120,7 +120,7 @@ class Nemesis:
                 await node.start()
 
     async def leader(self) -> RaftHost:
-        """Return the leader of the newest term, or any node if nobody says that it leads."""
+        """Return the leader of the latest term, or a random node if there is none."""
         answers = await asyncio.gather(
             *(node.ask("status", seconds=_STATUS_SECONDS) for node in self._nodes)
         )
@@ -154,7 +154,7 @@ class Nemesis:
         self._deafen(self._chance.choice([node for node in self._nodes if node is not leader]))
 
     async def _ring(self) -> None:
-        """Every node reaches its two neighbours only: all have another majority."""
+        """Let each node reach only its two neighbors, so that each sees a different majority."""
         order = self._chance.sample(self._nodes, len(self._nodes))
         for place, node in enumerate(order):
             near = {order[place - 1], node, order[(place + 1) % len(order)]}
@@ -204,7 +204,7 @@ async def run(
     library: Path | None,
     reads: Sequence[str] = SAFE_READS,
 ) -> Report:
-    """Run one cluster under harm and check what its clients saw."""
+    """Run one cluster with faults, and check its clients' history."""
     chance = random.Random(seed)
     report = Report(seed)
     started = time.monotonic()
@@ -239,7 +239,7 @@ async def run(
 
 
 async def _converge(nodes: Sequence[RaftHost]) -> int:
-    """Wait until all nodes have applied the same and are in the same state; return the term."""
+    """Wait until all nodes have the same applied index and state; return the term."""
     async with asyncio.timeout(_CONVERGE_SECONDS):
         while True:
             answers = await asyncio.gather(
@@ -257,7 +257,7 @@ async def _converge(nodes: Sequence[RaftHost]) -> int:
 
 
 def main() -> int:
-    """Run as often as asked; return 1 if anything was wrong."""
+    """Do the requested runs, and return 1 if any fails."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--runs", type=int, default=30)
     parser.add_argument("--seconds", type=float, default=40.0, help="of harm in each run")
@@ -300,7 +300,7 @@ def _run_all(chosen: argparse.Namespace, folder: Path, library: Path | None) -> 
 
 
 def summary(reports: Sequence[Report]) -> str:
-    """Say in a few lines what all runs were together."""
+    """Summarize all runs in a few lines."""
     verdicts = Counter(report.verdict for report in reports)
     faults: Counter[str] = Counter()
     outcomes: Counter[str] = Counter()

@@ -1,11 +1,11 @@
-"""Packets that do not arrive: drop rules of one network namespace, set through netlink.
+"""Packet drop rules for one network namespace, set through netlink.
 
-What for: a partition is a rule "drop what comes from this address", in one direction or in both;
-loss is the same with a share of the packets. The kernel's own packet filter does it without any
-program being installed, so this speaks its protocol (nf_tables over netlink) itself.
+A partition drops everything from an address, in one or both directions, and packet loss drops a
+share of it. This module uses the nf_tables netlink protocol directly, so no program needs to be
+installed.
 
-Rules kept: all rules of a namespace are replaced in one transaction, so no packet sees a mixture;
-the kernel confirms each change, and what it refuses is an `OSError`.
+All rules of a namespace are replaced in one transaction. The kernel confirms each change, and a
+rejected change raises `OSError`.
 """
 
 from __future__ import annotations
@@ -39,9 +39,9 @@ class PacketFilter:
         self._sequence = 0
 
     def drop(self, shares: Mapping[str, int]) -> None:
-        """Drop, of what comes from each address, so many percent; everything else arrives."""
+        """Drop the given percentage of packets from each address, replacing all earlier rules."""
         messages = [
-            (_NEW_TABLE, _CREATE, _attribute(1, _TABLE)),  # so that there is one to delete
+            (_NEW_TABLE, _CREATE, _attribute(1, _TABLE)),  # Ensure that the deletion succeeds.
             (_DELETE_TABLE, 0, _attribute(1, _TABLE)),
             (_NEW_TABLE, _CREATE, _attribute(1, _TABLE)),
             (_NEW_CHAIN, _CREATE, _chain()),
@@ -53,7 +53,7 @@ class PacketFilter:
         self._transact(messages)
 
     def close(self) -> None:
-        """Let go of the socket; the rules stay for as long as the namespace does."""
+        """Close the socket. The rules remain as long as the namespace exists."""
         self._socket.close()
 
     def _transact(self, messages: list[tuple[int, int, bytes]]) -> None:

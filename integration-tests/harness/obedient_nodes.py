@@ -1,4 +1,4 @@
-"""Raft nodes as processes of their own, which obey JSON lines."""
+"""Raft nodes in separate processes, controlled by JSON lines."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ PATIENCE_SECONDS = 60.0
 
 
 def free_addresses(count: int) -> list[str]:
-    """Return addresses on loopback at which nobody listens now."""
+    """Return free loopback addresses."""
     return [f"127.0.0.1:{port}" for port in free_ports(count)]
 
 
 @dataclass
 class Processes:
-    """Nodes as processes; they obey JSON lines on their standard input."""
+    """Node processes that read JSON commands from standard input."""
 
     folder: Path
     addresses: list[str]
@@ -53,7 +53,7 @@ class Processes:
         return json.loads(answer)
 
     def put(self, key: str) -> None:
-        """Have whoever leads put a key."""
+        """Put a key through the current leader."""
         end = time.monotonic() + PATIENCE_SECONDS
         while time.monotonic() < end:
             for node_id in list(self.running):

@@ -18,12 +18,12 @@ RUN = Path("/var/run")
 
 
 class PodSecrets:
-    """Writes them, and lets the API know the tokens.
+    """Writes a pod's secrets, and registers its tokens with the API.
 
     Args:
-        folder: Where; each pod has a folder by its name.
-        api: Serves HTTPS.
-        name: Of the Secret and the ConfigMap.
+        folder: Gets one directory per pod.
+        api: The API server, which must serve HTTPS.
+        name: The name of the Secret and the ConfigMap.
     """
 
     def __init__(self, folder: Path, api: KubernetesApi, name: str) -> None:
@@ -35,7 +35,7 @@ class PodSecrets:
         self._map = {"ca.crt": authority.pem}
 
     def write(self, pod: str, spec: Data, container: Data, namespace: str) -> Path:
-        """Write what one container sees; return what has to be its `/run`."""
+        """Write one container's mounts, and return the directory to use as its `/run`."""
         run = self._folder / pod / "run"
         assert self._api.folder is not None
         own = {file: (self._api.folder / file).read_bytes() for file in ("ca.crt", "token")}

@@ -21,12 +21,12 @@ class Pods:
         self.name({ROUTERS: 0})
 
     def name(self, pods: Mapping[str, int]) -> None:
-        """Have these names lead to these pods, everywhere."""
+        """Resolve these names to these pods on all hosts."""
         for host in self.hosts:
             host.knows({name: self.hosts[pod].address for name, pod in pods.items()})
 
     def start(self, pod: int, name: str, command: list[str], **variables: str) -> LocalProcess:
-        """Start a container in a pod, with a file system of its own to work in."""
+        """Start a container in a pod, with its own working directory."""
         directory = self.cluster.directory / name
         directory.mkdir()
         words = self.hosts[pod].command("env", f"--chdir={directory}", *command)
@@ -35,7 +35,7 @@ class Pods:
         return process
 
     def router(self, node: int = 1, pod: int = 0, name: str = ROUTERS, **more: str) -> LocalProcess:
-        """Start a router whose operator trusts the network, unless `CONVEYOR_INSECURE` is false."""
+        """Start a router, in plaintext unless `CONVEYOR_INSECURE` is false."""
         options = ["--listen-addr=0.0.0.0:50051", f"--advertise-addr={name}:50051"]
         options += ["--raft-addr=0.0.0.0:50052", f"--advertise-raft-addr={name}:50052"]
         options += [f"--data-dir={self.cluster.directory / f'data-{node}'}", f"--node-id={node}"]
@@ -62,7 +62,7 @@ class Pods:
         return self.start(pod, f"sidecar-{pod}", [program("conveyor-sidecar")], **sample | more)
 
     async def conveyor(self, pod: int, endpoint: str, *arguments: str) -> tuple[int, str]:
-        """Run the `conveyor` command in a pod; return its exit code and all that it said."""
+        """Run `conveyor` in a pod, and return its exit code and output."""
         command = [program("conveyor"), f"--endpoint={endpoint}", *arguments]
         done = await asyncio.create_subprocess_exec(
             *self.hosts[pod].command(*command),

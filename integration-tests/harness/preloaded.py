@@ -1,4 +1,4 @@
-"""Small libraries that are loaded before a process and stand between it and the system."""
+"""Compile small `LD_PRELOAD` libraries that intercept a process's system calls."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 
 def compiled(folder: Path, name: str, source: str) -> Path | str:
-    """Compile C code to `folder/name.so`; return where it is, or why there is none."""
+    """Compile C code to `folder/name.so`; return the path, or the reason for failure."""
     compiler = next(filter(None, map(shutil.which, ("cc", "gcc", "clang"))), None)
     if compiler is None:
         return f"{name} needs a C compiler"

@@ -1,7 +1,7 @@
-"""Raft nodes as processes, each on a host of its own, by certificate, with a wall clock that jumps.
+"""Raft node processes on separate hosts, with mutual TLS and adjustable wall clocks.
 
-Rules kept: commands travel through pipes, which no packet filter and no partition touches, so all
-clients share one clock and one process, and their order in real time is exact.
+Commands travel through pipes, which partitions do not affect. All clients therefore share one
+process and one clock, and their real-time order is exact.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ UNKNOWN_LATE = {"unknown": "Late"}
 
 
 class RaftHost:
-    """One node; it survives its process."""
+    """One node, across restarts of its process."""
 
     def __init__(
         self,
@@ -84,7 +84,7 @@ class RaftHost:
             raise RuntimeError(f"node {self.node_id} did not start: see {self._log}")
 
     async def ask(self, *command: Any, seconds: float) -> dict[str, Any]:
-        """Return the answer: `result`, `refused` or `unknown`."""
+        """Send a command, and return its response: `result`, `refused` or `unknown`."""
         if not self.running:
             return REFUSED_GONE
         number = next(self._numbers)
@@ -106,12 +106,12 @@ class RaftHost:
         self._signal(signal.SIGSTOP)
 
     def resume(self) -> None:
-        """Let it go on."""
+        """Resume the process."""
         self.paused = False
         self._signal(signal.SIGCONT)
 
     async def kill(self) -> None:
-        """End the process without a word."""
+        """Kill the process with SIGKILL."""
         self._signal(signal.SIGKILL)
         self.paused = False
         if self._process is not None:

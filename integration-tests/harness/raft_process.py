@@ -34,7 +34,7 @@ class Registers:
         return before
 
     def snapshot(self) -> bytes:
-        """Return everything, in an order of its own."""
+        """Serialize the registers deterministically."""
         return json.dumps(self.state, sort_keys=True).encode()
 
     def restore(self, data: bytes) -> None:
@@ -52,12 +52,12 @@ class Registers:
 
 
 def say(**answer: object) -> None:
-    """Answer."""
+    """Write a response line."""
     print(json.dumps(answer), flush=True)
 
 
 async def perform(node: RaftNode[Any, Any, Any], machine: Registers, command: list[Any]) -> Any:
-    """Do what a command says and return its result."""
+    """Execute a command and return its result."""
     match command:
         case ["read", key, consistency]:
             return await node.read(lambda state: state.get(key), consistency=consistency)
@@ -75,7 +75,7 @@ async def perform(node: RaftNode[Any, Any, Any], machine: Registers, command: li
 
 
 async def obey(node: RaftNode[Any, Any, Any], machine: Registers, line: dict[str, Any]) -> None:
-    """Answer one command: with its result, that it surely had no effect, or that nobody knows."""
+    """Execute a command, and respond with its result, a rejection or an unknown outcome."""
     number = line["id"]
     try:
         say(id=number, result=await perform(node, machine, line["command"]))

@@ -1,6 +1,6 @@
-"""The control plane of Kubernetes on loopback: etcd, the API server, and who makes pods.
+"""A Kubernetes control plane on loopback: etcd, the API server and the controller manager.
 
-There are no nodes: pods are admitted and stay pending, and a test runs what they would.
+There are no nodes. Pods are admitted and stay pending, and tests run their containers.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ START_MAX_S = 90
 
 
 def why_not() -> str:
-    """Say what this machine lacks; nothing if it has all."""
+    """Return a message that lists the missing programs, or an empty string."""
     missing = [name for name in PROGRAMS if shutil.which(name) is None]
     if not missing:
         return ""
@@ -46,7 +46,7 @@ class Kubernetes:
         self.admin = self.kubeconfig("admin", self.admin_token)
 
     def kubeconfig(self, name: str, token: str) -> Path:
-        """Write the file with which the bearer of a token reaches this server, and no other."""
+        """Write a kubeconfig for a token, with this server as its only cluster."""
         server = {
             "server": f"https://localhost:{self.port}",
             "certificate-authority": str(self.authority),
@@ -72,7 +72,7 @@ class Kubernetes:
         )
 
     def run(self, *words: str, given: str = "") -> str:
-        """Run one that has to succeed, without a warning of the server; return its output."""
+        """Run a command that must succeed without warnings, and return its output."""
         done = self.tried(*words, given=given)
         assert done.returncode == 0, done.stderr
         assert "warning" not in done.stderr.lower(), done.stderr
@@ -85,7 +85,7 @@ class Kubernetes:
 
 @contextmanager
 def kubernetes(folder: Path) -> Iterator[Kubernetes]:
-    """Run it, with its files in a folder."""
+    """Run the control plane, with its files in `folder`."""
     clients, peers, port = free_ports(3)
     made = Kubernetes(folder, port)
     authority = Authority()
@@ -139,7 +139,7 @@ def kubernetes(folder: Path) -> Iterator[Kubernetes]:
 
 
 def _start(process: LocalProcess, made: Kubernetes, sign: str) -> None:
-    """Start a process, and wait until `kubectl get` finds the sign of its work."""
+    """Start a process, and wait until `kubectl get SIGN` succeeds."""
     process.start()
     deadline = time.monotonic() + START_MAX_S
     while made.tried("kubectl", "get", sign).returncode:

@@ -1,8 +1,8 @@
-"""Clients of registers, and what they saw: a history for the check of linearizability.
+"""Register clients that record a history for the linearizability check.
 
-Rules kept: a client has one operation under way; what surely had no effect is not recorded; who
-does not learn the outcome of an operation never speaks again, and another client takes the place;
-every written value is unique.
+Each client has one operation in flight, and every written value is unique. Operations that
+certainly had no effect are not recorded. A client whose operation has an unknown outcome is
+replaced by a new client.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _REFUSED_SECONDS = 0.1
 
 
 class RegisterClients:
-    """`reads` is what reads ask for: kinds of consistency, equally often."""
+    """Concurrent clients. Each read uses a consistency level chosen at random from `reads`."""
 
     def __init__(
         self, nodes: Sequence[RaftHost], chance: random.Random, reads: Sequence[str]
@@ -42,14 +42,14 @@ class RegisterClients:
         self._stopping = False
 
     async def run(self, count: int) -> None:
-        """Keep so many clients at work until `stop`."""
+        """Run `count` clients until `stop` is called."""
         self._last_write = time.monotonic()
         async with asyncio.TaskGroup() as group:
             for _ in range(count):
                 group.create_task(self._work())
 
     def stop(self) -> None:
-        """Let every client end its last operation: one that is cut off may still take effect."""
+        """Let each client finish its operation, because a cancelled one might still apply."""
         self._stopping = True
 
     async def read_all(self) -> None:
@@ -83,7 +83,7 @@ class RegisterClients:
     async def _operate(
         self, client: int, command: tuple[str | None, ...], key: str, consistency: str = ""
     ) -> bool | None:
-        """Do one operation; tell whether it was done, None if nobody knows."""
+        """Run one operation; return whether it took effect, or None if that is unknown."""
         node = self._choose()
         invoked = time.monotonic_ns()
         words = [command[0], key, *command[1:]] + ([consistency] if consistency else [])

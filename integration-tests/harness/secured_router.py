@@ -1,8 +1,7 @@
-"""A router that wants certificates, in a process of its own on loopback, and callers of every kind.
+"""A router process on loopback that requires mutual TLS.
 
-The test has the authority, so it can be anybody: `as_caller` gives the security of a channel that
-speaks as a principal. Its memory and its log can be looked at from outside; `issuing_router`
-has a router that can be looked into.
+The test holds the CA, so `as_caller` can return credentials for any principal. Tests can observe
+the router's memory and log. For an in-process router, see `issuing_router`.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ TRUST_DOMAIN = "conveyor"
 
 
 def credentials_of(folder: Path, authority: Authority, principal: Principal) -> Credentials:
-    """Issue a certificate to somebody, in files of a folder."""
+    """Issue a certificate for a principal, and write its files to `folder`."""
     files, key = IdentityFiles.within(folder), new_key()
     issued = authority.issue(principal, key.public_key(), TRUST_DOMAIN, time.time())
     write_whole(files.key, key_pem(key), private=True)
@@ -40,12 +39,12 @@ def credentials_of(folder: Path, authority: Authority, principal: Principal) -> 
 
 
 class SecuredRouter:
-    """A running router of one.
+    """A running single-node router.
 
     Attributes:
-        address: Where it serves its callers, `127.0.0.1:port`.
-        process: For its memory and its life.
-        log: What it writes.
+        address: The client address, `127.0.0.1:port`.
+        process: The router process.
+        log: The log file.
     """
 
     def __init__(
@@ -58,31 +57,31 @@ class SecuredRouter:
         self._authority = authority
 
     def credentials(self, principal: Principal) -> Credentials:
-        """Return the certificate of somebody, and his key."""
+        """Return a principal's certificate and key."""
         return credentials_of(
             self._folder / principal.path.strip("/").replace("/", "-"), self._authority, principal
         )
 
     def as_caller(self, principal: Principal) -> CallSecurity:
-        """Return how somebody calls this router."""
+        """Return a principal's call credentials."""
         return CallSecurity.to_routers(self.credentials(principal))
 
     def channel(self, principal: Principal) -> LeaderChannel:
-        """Return a channel on which somebody speaks."""
+        """Return a channel authenticated as a principal."""
         return LeaderChannel([self.address], security=self.as_caller(principal))
 
     @property
     def memory_bytes(self) -> int:
-        """What the process that answers callers has in memory."""
+        """The resident memory of the process that serves clients."""
         return self._bytes("VmRSS:")
 
     @property
     def peak_bytes(self) -> int:
-        """The most that it has had since `forget_peak`."""
+        """The peak resident memory since `forget_peak`."""
         return self._bytes("VmHWM:")
 
     def forget_peak(self) -> None:
-        """Let what it has at the moment be the most so far."""
+        """Reset the peak to the current memory use."""
         Path(f"/proc/{self.process.pid}/clear_refs").write_text("5")
 
     def _bytes(self, figure: str) -> int:
@@ -96,7 +95,7 @@ class SecuredRouter:
 async def secured_router(
     folder: Path, environment: Mapping[str, str] | None = None
 ) -> AsyncIterator[SecuredRouter]:
-    """Start a router with an authority of the test, and yield it when it leads."""
+    """Start a router with a test CA, and yield it once it is the leader."""
     authority = Authority.create(time.time())
     write_whole(folder / "ca.pem", authority.pem)
     write_whole(folder / "ca-key.pem", authority.key_pem, private=True)

@@ -1,4 +1,4 @@
-"""A shop's pipelines on three routers with dashboards, for browsers to look at."""
+"""A sample shop's pipelines on three routers with dashboards, for browser tests."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ class Shop:
 
     Attributes:
         running: Its cluster.
-        mended: A file; once it exists, no order is refused.
+        mended: A file that, once it exists, stops orders from being rejected.
     """
 
     running: Deployment
@@ -81,7 +81,7 @@ class Shop:
 
 
 def many(count: int) -> str:
-    """Return so many pipelines that run."""
+    """Return the manifests of `count` working pipelines."""
     return "".join(SIMPLE % (f"branch-{number:03}", "priced", "alerts") for number in range(count))
 
 
@@ -89,7 +89,7 @@ def many(count: int) -> str:
 async def shop(
     directory: Path, pipelines: str = PIPELINES, pause_s: float = 0.25
 ) -> AsyncIterator[Shop]:
-    """Run the shop until the context ends; so long each source waits between some orders."""
+    """Run the shop. Each source pauses for `pause_s` between groups of orders."""
     mended = directory / "mended"
     environment = {
         "MENDED": str(mended),
@@ -107,4 +107,4 @@ async def shop(
         yield Shop(running, mended, shown)
         for process in running.cluster.processes.values():
             if process.running:
-                process.kill()  # the ledger would take its time
+                process.kill()  # The ledger would be slow to drain.

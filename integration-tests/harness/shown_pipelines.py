@@ -1,4 +1,4 @@
-"""The pipelines that pages and examples show, as objects of Kubernetes."""
+"""The pipelines in the manual and the examples, as Kubernetes objects."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ metadata: {name: shortened}
 spec:
   stages: [{id: first, source: first}, %s, {id: last, sink: last}]
 """
-"""Around a transform that a sentence shows by itself."""
+"""A manifest that wraps a transform stage shown inline in a sentence."""
 
 
 def shown_pipelines() -> list[str]:

@@ -1,8 +1,7 @@
-"""A disk that is slow: a small library that is loaded before a process and delays its flushes.
+"""Simulate a slow disk with a preloaded library that delays `fsync` and `fdatasync`.
 
-What for: each `fsync` and `fdatasync` of one process takes a second, as on a disk that is failing
-or shared with too many. The delay is read from a file at each call, so it comes and goes while the
-process lives. Needs a C compiler, and says so if there is none.
+The delay is read from a file on each call, so it can change while the process runs. Requires a C
+compiler.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ int fdatasync(int file) {
 
 
 class SlowDisk:
-    """The disk of one process, which is to be started with `environment`."""
+    """The disk of one process, which must be started with `environment`."""
 
     def __init__(self, library: Path, file: Path) -> None:
         self._file = file
@@ -53,11 +52,11 @@ class SlowDisk:
         self.delay(0)
 
     def delay(self, seconds: float) -> None:
-        """Let each flush take so much longer from now on."""
+        """Delay each later flush by `seconds`."""
         with self._file.open("r+b" if self._file.exists() else "wb") as file:
             file.write(struct.pack("=q", int(seconds * 1e6)))
 
 
 def build(folder: Path) -> Path | str:
-    """Compile the library; return where it is, or why there is none."""
+    """Compile the library; return its path, or the reason for failure."""
     return compiled(folder, "slow_disk", _SOURCE)

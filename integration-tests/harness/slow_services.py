@@ -13,17 +13,17 @@ COMMAND = app("slow_services")
 async def start(
     running: Deployment, directory: Path, *sinks: str, count: int, seconds: float
 ) -> list[Path]:
-    """Start them with their sidecars, and wait until all are registered.
+    """Start the services with their sidecars, and wait until all are registered.
 
     Args:
         running: The cluster.
-        directory: Gets the files.
+        directory: The directory for the output files.
         sinks: The kind of each sink.
-        count: How many records there are.
-        seconds: How long a sink takes for each.
+        count: The number of records.
+        seconds: A sink's delay per record.
 
     Returns:
-        The file that each sink writes.
+        The output file of each sink.
     """
     facts = {"COUNT": str(count), "SECONDS": str(seconds)}
     running.cluster.add_service("source", COMMAND, environment={"KIND": "source", **facts})

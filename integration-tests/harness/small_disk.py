@@ -1,4 +1,4 @@
-"""A small file system of one's own that can be filled up."""
+"""A small private file system that tests can fill up."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class SmallDisk:
         self._filler = path / "filler"
 
     def fill(self) -> None:
-        """Write until there is no room; again, if somebody has made some of his own."""
+        """Write until the disk is full. Call it again if a process has freed space."""
         with self._filler.open("ab", buffering=0) as file:
             for size in (1 << 16, 1 << 12, 1):
                 with contextlib.suppress(OSError):
@@ -34,7 +34,7 @@ class SmallDisk:
 
 @contextlib.contextmanager
 def small_disk(path: Path) -> Iterator[SmallDisk]:
-    """Mount one at `path`; the test is skipped where that is not allowed."""
+    """Mount a small disk at `path`, or skip the test if mounting is not allowed."""
     path.mkdir(exist_ok=True)
     mount = ["mount", "-t", "tmpfs", "-o", "size=16M", "tmpfs", str(path)]
     mounted = subprocess.run(mount, capture_output=True, text=True, check=False)

@@ -1,4 +1,4 @@
-"""A target that commits in two phases: lines of text in files, which are renamed."""
+"""A two-phase destination that prepares lines in a file and commits by renaming it."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ class StagedFiles:
     """See `TwoPhaseTarget`.
 
     Args:
-        folder: Has a file for each token.
-        reach: Hears of each of `STEPS`, and may do harm there.
+        folder: Holds one file per token.
+        reach: Called at each of `STEPS`, to inject faults.
     """
 
     def __init__(self, folder: Path, reach: Callable[[str], object] = lambda step: None) -> None:

@@ -1,4 +1,4 @@
-"""A source that does not end until it is told to, a sink, and the account between the two.
+"""A source that runs until it is stopped, a sink, and a check that no record is lost.
 
 The services are `apps/endless_source.py` and `apps/append_sink.py`, started with `environment`.
 """
@@ -31,7 +31,7 @@ class SteadyFlow:
 
     @property
     def written(self) -> list[str]:
-        """What was written, in its order; one line for each delivery."""
+        """The written lines in order, one per delivery."""
         return self._output.read_text().splitlines() if self._output.exists() else []
 
     async def goes_on(
@@ -49,7 +49,7 @@ class SteadyFlow:
     async def ends_well(
         self, completed: Callable[[], Awaitable[bool]], timeout_seconds: float = 90.0
     ) -> None:
-        """End the source, and wait until its pipeline has; every record must have been written."""
+        """Stop the source, wait for completion, and check that every record was written."""
         self._enough.touch()
         await wait_until(completed, "the end of the pipeline", timeout_seconds=timeout_seconds)
         wanted = {f"{one} {n}" for one in PARTITIONS for n in range(self._sent(one))}

@@ -1,4 +1,4 @@
-"""An OTLP receiver: processes export their spans to it over gRPC, tests ask it what happened."""
+"""An OTLP receiver that collects spans over gRPC for tests to inspect."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ class Span:
 
     @property
     def place(self) -> str:
-        """Where it happened: the sidecar's id, or what kind of process it was.
+        """The sidecar's ID, or the kind of process for other spans.
 
-        Which router leads differs from run to run, which sidecar does what does not.
+        Routers are not told apart, because the leader varies between runs.
         """
         return self.instance if self.service == "conveyor-sidecar" else self.service
 

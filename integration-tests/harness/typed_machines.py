@@ -1,7 +1,7 @@
-"""Machines with networks of their own, each with a shell, on which a page's commands are typed.
+"""Shells on separate network namespaces, for running a page's commands.
 
-In a block of the language `console`, `one$ ` stands before a command of the first machine, whose
-address the page has as `10.0.0.1`.
+In a `console` block, the prompt `one$ ` marks a command on the first machine, which the page calls
+`10.0.0.1`.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ class Machines:
         self.token = ""
 
     def type(self, place: str, command: str) -> list[str]:
-        """Type a command on a machine, with the token that was shown last; return what it says."""
+        """Run a command on a machine, with the latest join token; return its output."""
         typed = command.replace("10.0.0.", "10.77.0.").replace(f"{TOKEN}…", self.token)
         said = self.shells[place].run(typed)
         self.token = next((line for line in said if line.startswith(TOKEN)), self.token)
         return said
 
     def type_page(self, page: str) -> None:
-        """Type all commands of a page, and compare what they say."""
+        """Run all commands of a page, and compare their output with the page."""
         for block in re.findall(r"```console\n(.*?)```", page, re.DOTALL):
             for place, command, shown in re.findall(
                 r"^(\w+)\$ (.*)\n((?:(?!\w+\$ ).*\n)*)", block, re.MULTILINE
@@ -46,7 +46,7 @@ class Machines:
 
 @contextmanager
 def typed_machines(directory: Path) -> Iterator[Machines]:
-    """Give a machine for each of `PLACES`, whose home is a folder of that name."""
+    """Yield a machine for each of `PLACES`, each with its own home directory."""
     with network(len(PLACES)) as hosts, ExitStack() as stack:
         shells = {}
         for place, host in zip(PLACES, hosts, strict=True):

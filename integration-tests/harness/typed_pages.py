@@ -1,7 +1,7 @@
-"""Pages of the manual whose commands are typed into a shell, and shown with what they say.
+"""Run the manual's shell commands, and compare their output with the page.
 
-A block of the language `console` has commands behind `$ `, each with the lines that it shows below
-it; `…` stands for anything.
+In a `console` block, each command follows `$ `, with its output on the lines below. `…` matches any
+text.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ MARK = "=====the command has ended====="
 
 
 def free_base(ports: int) -> int:
-    """Return a number above which the next ports are free."""
+    """Return a port number that is followed by `ports` free ports."""
     for base in range(20_000 + os.getpid() % 5_000, 60_000, ports + 1):
         sockets = [socket.socket() for _ in range(ports)]
         try:
@@ -44,7 +44,7 @@ def section(page: str, heading: str) -> str:
 
 
 def steps(text: str) -> list[tuple[str, list[str]]]:
-    """Return the commands of a text, each with the lines that it shows."""
+    """Return each command in a text, with its expected output."""
     found: list[tuple[str, list[str]]] = []
     for block in re.findall(r"```console\n(.*?)```", text, re.DOTALL):
         for line in block.splitlines():
@@ -56,7 +56,7 @@ def steps(text: str) -> list[tuple[str, list[str]]]:
 
 
 def alike(shown: list[str], said: list[str]) -> bool:
-    """Whether lines are as the page shows them; `…` is anything, and columns may be wider."""
+    """Return whether output matches the page. `…` matches any text, and spacing may vary."""
     if len(shown) != len(said):
         return False
     for wanted, line in zip(shown, said, strict=True):
@@ -67,13 +67,13 @@ def alike(shown: list[str], said: list[str]) -> bool:
 
 
 def type_in(text: str, folder: Path, ports: Mapping[str, str], **variables: str) -> None:
-    """Type the commands of a text into one shell, and compare what they say.
+    """Run the commands of a text in one shell, and check their output.
 
     Args:
-        text: The part of the page.
-        folder: Where the shell begins.
-        ports: What stands in the text, and the free port that is taken for it.
-        variables: What the shell has in its environment.
+        text: A section of a page.
+        folder: The shell's initial directory.
+        ports: Maps each port in the text to a free port.
+        variables: The shell's environment variables.
     """
     pattern = re.compile("|".join(ports))
     shell = Shell(folder, variables)
@@ -89,7 +89,7 @@ def type_in(text: str, folder: Path, ports: Mapping[str, str], **variables: str)
 
 
 class Shell:
-    """One bash, in a process group of its own, so that nothing that it has started outlives it."""
+    """A bash in its own process group, so that closing it kills everything it started."""
 
     def __init__(
         self, folder: Path, variables: Mapping[str, str], command: Sequence[str] = ("bash",)
@@ -109,7 +109,7 @@ class Shell:
         )
 
     def run(self, command: str) -> list[str]:
-        """Type a command; return what it says."""
+        """Run a command, and return its output lines."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         self._process.stdin.write(f"{command}\necho {shlex.quote(MARK)}\n")

@@ -1,1 +1,1 @@
-"""The crash matrix: each step of a delivery, and what a process can suffer at it."""
+"""The crash matrix: fault injection at each step of a record's delivery."""

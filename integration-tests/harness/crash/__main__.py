@@ -1,14 +1,15 @@
-"""Harm every participant before and after every step of a delivery, and count the records.
+"""Inject a fault before and after every step of a delivery, and count the records.
 
     python -m harness.crash [--quick] [--kafka] [--json FILE] [CASE...]
 
-Before and after each step a process is killed, paused beyond its lease, or has its connections cut
-or its power; or a message is lost or sent twice (`steps`, `failpoints`, `matrix`, `cases`). One
-sink counts every delivery; seven write exactly once what a transform with a state has made: into
-SQLite, PostgreSQL, a file, objects, a Delta table, a topic of Kafka and a target of two phases.
-Three routers live through all cases; a few run at a time, and those that harm a router or a Kafka
-broker run alone. A case that fails is replayed by its name. Cases whose server is unavailable are
-skipped, unless `CI=true`.
+A process is killed, paused beyond its lease, disconnected or loses power; or a message is lost or
+duplicated (see `steps`, `failpoints`, `matrix` and `cases`). One sink counts every delivery. Seven
+others write a stateful transform's output exactly once: to SQLite, PostgreSQL, a file, an object
+store, a Delta table, a Kafka topic and a two-phase destination.
+
+All cases share three routers. Several cases run at once, except those that affect a router or a
+Kafka broker. Pass a failed case's name to replay it. Cases whose server is unavailable are skipped,
+unless `CI=true`.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ _HEAD = (
 async def run_all(
     cases: Sequence[Case], folder: Path, servers: Servers, at_a_time: int = AT_A_TIME
 ) -> list[Outcome]:
-    """Run cases on one cluster of routers; say what came of each as it ends."""
+    """Run cases on one cluster of routers, and print each outcome as it finishes."""
     armed = folder / "armed"
     harness = str(Path(__file__).parents[2])
     environment = {"HEARTBEAT_INTERVAL_SECS": "1", "CONVEYOR_DISCOVERY__INTERVAL_MS": "500"}
@@ -132,9 +133,9 @@ def _arguments() -> argparse.Namespace:
 
 
 def main() -> int:
-    """Run the cases; return 1 if one is not good."""
+    """Run the cases, and return 1 if any fails."""
     arguments = _arguments()
-    # As Ctrl-C, which lets each case stop its processes.
+    # Handle SIGTERM like Ctrl-C, so that each case stops its processes.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     full, quick = (KAFKA, KAFKA_QUICK) if arguments.kafka else (CASES, QUICK)
@@ -153,7 +154,7 @@ def main() -> int:
 
 
 def summary(outcomes: Sequence[Outcome], seconds: float) -> str:
-    """Say in a line what all cases were together."""
+    """Summarize all outcomes in one line."""
     good = sum(not (outcome.problem or outcome.skipped) for outcome in outcomes)
     return (
         f"{good} of {len(outcomes)} cases good in {seconds / 60:.1f} minutes:"

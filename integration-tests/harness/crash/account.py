@@ -1,13 +1,12 @@
-"""What the outside world holds of a case: a file of counters that no process of Conveyor knows.
+"""An independent count of each case's reads and writes, in files that Conveyor does not use.
 
-Every sink process has a byte for each record and counts it up when it writes the record; the file
-is mapped into memory, so what was counted outlives a SIGKILL. Sinks that write exactly once share a
-table, a file or a topic instead, which has a row for each write and no key. A source process notes
-how far it has read. Whoever adds up what all processes wrote knows exactly what is lost, doubled or
-invented.
+Each sink process has one byte per record, which it increments on every write. The file is
+memory-mapped, so the counts survive SIGKILL. Exactly-once sinks instead share a table, a file or a
+topic with one row per write and no key. Each source process records how far it has read. Adding up
+these files shows exactly which records were lost, duplicated or invented.
 
-Exactly once, a row is a record, the number that the transform's state has given it in its
-partition, and a stamp of the sink's call. Each number has to be there once.
+In exactly-once cases, a row holds the record, the rank within its partition that the transform's
+state assigned, and a stamp of the sink's call. Each rank must occur once.
 """
 
 from __future__ import annotations
@@ -38,11 +37,11 @@ FILE = "rows.txt"
 LAKE = "lake"
 OBJECTS = "objects"
 COMMITTED = "committed"
-"""The folder of a target that commits in two phases."""
+"""The directory of the two-phase destination."""
 POSTGRESQL = "postgresql"
-"""Says how to reach the database of a case."""
+"""The file that holds the URI of a case's database."""
 TOPIC = "topic"
-"""Says where the messages of a case are: a broker and a topic."""
+"""The file that holds a case's Kafka brokers and topic."""
 RANKS = "ranks"
 """The transform's state: for each partition, how many records it has seen."""
 _RANK = struct.Struct("<I")
@@ -54,12 +53,12 @@ _READ = struct.Struct("<Q")
 
 
 class Balance(NamedTuple):
-    """What became of the records of a case.
+    """The final count of a case's records.
 
     Attributes:
-        lost: Records that were never written.
-        duplicates: For each write beyond a record's first its partition and number.
-        phantoms: Writes of what no source has emitted.
+        lost: The number of records that were never written.
+        duplicates: The partition and number of each repeated write.
+        phantoms: The number of written records that no source emitted.
     """
 
     lost: int
@@ -68,7 +67,7 @@ class Balance(NamedTuple):
 
 
 def make_record(partition: str, number: int) -> bytes:
-    """Return the bytes of a record, which say which one it is and that they are whole."""
+    """Return a record that contains its partition, its number and a checksum."""
     head = _HEAD.pack(partition.encode(), number)
     body = head.ljust(RECORD_BYTES - _CHECK.size, b".")
     return body + _CHECK.pack(crc32(body))
@@ -80,7 +79,7 @@ def number_of(record: bytes) -> int:
 
 
 def ranked(records: Sequence[bytes], state: State) -> list[bytes]:
-    """Return records with the next numbers of their partitions, and count them in the state."""
+    """Append each record's rank in its partition, and count it in the state."""
     ranks, outputs = state.values(RANKS), []
     for record in records:
         partition = record[:1].decode()
@@ -90,7 +89,7 @@ def ranked(records: Sequence[bytes], state: State) -> list[bytes]:
 
 
 def counted(database: Database) -> dict[str, int]:
-    """Return how many records of each partition the state in a database has seen; close it."""
+    """Return the state's record count for each partition, and close the database."""
     with closing(database), database.transaction() as transaction:
         assert isinstance(transaction, SqlTransaction)
         found = transaction.execute("SELECT DISTINCT stage FROM conveyor_state", ())
@@ -102,13 +101,13 @@ def counted(database: Database) -> dict[str, int]:
 
 
 def stamped(outputs: Sequence[bytes]) -> list[bytes]:
-    """Return the rows that one call of a sink writes, and no other."""
+    """Return the rows with a stamp that is unique to this call."""
     stamp = os.urandom(_STAMP_BYTES)
     return [output + stamp for output in outputs]
 
 
 def missing_ranks(rows: Iterable[bytes], count: int) -> int:
-    """Return how many of the numbers from 1 to `count` no row has, in all partitions together."""
+    """Return how many ranks from 1 to `count` have no row, summed over the partitions."""
     found = {
         (row[:1].decode("latin-1"), *_RANK.unpack_from(row, RECORD_BYTES))
         for row in rows
@@ -149,9 +148,9 @@ class SinkFile:
 
 
 def make_table(folder: Path) -> None:
-    """Make the table of the sinks that write exactly once.
+    """Create the table of the exactly-once sinks.
 
-    A process that is paused while it writes must not keep whoever adds up from reading.
+    It uses WAL mode, so that a process paused during a write does not block readers.
     """
     with closing(sqlite3.connect(folder / TABLE)) as database:
         database.execute("PRAGMA journal_mode = WAL")
@@ -177,17 +176,17 @@ class SourceFile:
         self._memory = _mapped(folder / "read", len(PARTITIONS) * _READ.size)
 
     def note(self, partition: str, end: int) -> None:
-        """Records below `end` were emitted."""
+        """Record that the records below `end` were emitted."""
         _READ.pack_into(self._memory, PARTITIONS.index(partition) * _READ.size, end)
 
 
 class Account:
-    """All files of a case, added up.
+    """The totals of all of a case's files.
 
     Args:
-        folder: Has one folder for each process.
-        count: Records in each partition.
-        target: Has the target of sinks that write exactly once, if `folder` has not.
+        folder: Contains one directory per process.
+        count: Records per partition.
+        target: The directory of the exactly-once destination, if it is not `folder`.
     """
 
     def __init__(self, folder: Path, count: int, target: Path | None = None) -> None:
@@ -196,7 +195,7 @@ class Account:
         self._count = count
 
     def read_to(self) -> dict[str, int]:
-        """Return how far each partition was read by anybody."""
+        """Return how far any source process has read each partition."""
         files = [path.read_bytes() for path in self._folder.glob("*/read")]
         ends = [[end for (end,) in _READ.iter_unpack(data)] for data in files]
         return {
@@ -205,11 +204,11 @@ class Account:
         }
 
     def wrote_beyond(self, ends: dict[str, int], seen: bytes = b"") -> bool:
-        """Whether a record was written that is not below these ends, or none is left there.
+        """Return whether a record at or beyond `ends` was written, or no such record exists.
 
         Args:
-            ends: By partition.
-            seen: The counters of rows, which are not read for this.
+            ends: An offset for each partition.
+            seen: The counters of the destination's rows, which this method does not read itself.
         """
         if all(end >= self._count for end in ends.values()):
             return True
@@ -221,7 +220,7 @@ class Account:
         return False
 
     def balance(self) -> Balance:
-        """Add up."""
+        """Count the lost, duplicated and invented records."""
         counters = bytearray(len(PARTITIONS) * self._count + 1)
         add_up(self.rows(), counters, self._count)
         totals = [sum(counts) for counts in zip(counters, *self._written(), strict=True)]
@@ -234,17 +233,18 @@ class Account:
         return Balance(totals.count(0), duplicates, phantoms)
 
     def rows(self, *, wait: bool = True) -> list[bytes]:
-        """Return the rows of the target, as any client would read them at this moment.
+        """Return the destination's rows as a client would read them now.
 
         Args:
-            wait: For Kafka's open transactions. A commit is visible only after it is acknowledged.
+            wait: Whether to wait for open Kafka transactions. Kafka acknowledges a commit before it
+                is visible.
         """
         found: list[bytes] = []
         if (table := self._target / TABLE).exists():
             with closing(sqlite3.connect(table, timeout=30)) as database:
                 found += [row for (row,) in database.execute("SELECT record FROM written")]
         for file in self._target.glob(f"*/{FILE}"):
-            *lines, _ = file.read_bytes().split(b"\n")  # the last one is being written
+            *lines, _ = file.read_bytes().split(b"\n")  # The last line is incomplete.
             found += [bytes.fromhex(line.decode()) for line in lines]
         if (staged := self._target / COMMITTED).exists():
             found += map(bytes.fromhex, StagedFiles(staged).rows())

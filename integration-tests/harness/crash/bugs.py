@@ -1,7 +1,7 @@
-"""Handlers that reject some records until they are fixed, for the cases with dead letters.
+"""Handlers that reject some records until they are fixed, for the dead-letter cases.
 
-One bug disappears with the harm, so a replay processes records that already have a dead letter.
-Another appears with it, so records fail that may already have had their effect.
+One bug disappears when the fault is injected, so a replay processes records that already have a
+dead letter. Another appears at that point, so records fail that may already have had their effect.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _REJECTED = {
     "transform": (range(4_907, 5_300, 100), range(4_957, 5_300, 100)),
     "sink": (range(131, 10_000, 250), range(181, 10_000, 250)),
 }
-"""The numbers of the rejected records, before and after the harm; that comes near 5,000."""
+"""The numbers of the records rejected before and after the fault, which occurs near 5,000."""
 
 
 def run_with_bugs(target: Callable[..., None], *arguments: Any) -> None:

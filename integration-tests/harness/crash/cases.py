@@ -1,19 +1,22 @@
-"""One case of the crash matrix: a fresh pipeline, one harm at one step, and the account after it.
+"""Run one crash case: a new pipeline, one fault at one step, and a final count.
 
 Two readers (a source with its sidecar) and two writers (a sink with its sidecar) offer the same
-services; the pipeline wants one of each. Whoever is at work when the failpoint is reached suffers,
-and the other takes over if the lease ends meanwhile. A router that was killed is started again.
+services, and the pipeline uses one of each. The active process gets the fault, and the standby
+takes over if the lease expires. A killed router is restarted. Exactly-once cases also have two
+middles (a transform with its sidecar) that share one state. A power failure affects both pods of a
+stage, and both are restarted.
 
-Exactly once there are two middles as well (a transform with its sidecar), which share one state.
-Where the power fails, it does so for both pods of a stage, which are started again.
+A case passes if:
 
-A case is good if no record is lost or invented, if whatever was written twice was open at the
-moment of the harm (read, and its position not committed) or read before another took over from a
-paused process, which may have it and go on, and if records that had not been read at the harm
-arrive within `RECOVERY_SECONDS_MAX` after it can be known: at once for broken connections, after
-the lease for a process that is silent. Exactly once, nothing is written twice, the state has
-counted each record once, and the target is read all the while (`concurrent_reader`). In a case
-with dead letters all that holds after they are redriven.
+- No record is lost or invented.
+- Every duplicated record was in flight at the fault (read, but its position not committed), or was
+  read before the standby took over from a paused process.
+- New records arrive within `RECOVERY_SECONDS_MAX` after the fault is detectable: at once for a
+  broken connection, and after the lease for a silent process.
+- In exactly-once cases, nothing is duplicated, the state counts each record once, and
+  `concurrent_reader` sees no row that is later rolled back.
+
+In a case with dead letters, these conditions are checked after the redrive.
 """
 
 from __future__ import annotations
@@ -76,23 +79,23 @@ from harness.servers.postgresql import make_database
 COUNT = 10_000
 """Records in each partition."""
 PAUSE_SECONDS = 0.02
-"""Rest of the source after a hundred records of a partition."""
+"""The source's pause after each hundred records of a partition."""
 LEASE_SECONDS = 3.0
 SILENCE_SECONDS = LEASE_SECONDS + 1.5
-"""How long a paused process stands still."""
+"""How long a process stays paused."""
 RECOVERY_SECONDS_MAX = 15.0
 CASE_SECONDS_MAX = 60.0
 KAFKA_SLOWNESS = 3
 """Multiplies both limits where a cold JVM shares the cores with the case."""
 CALL_TIMEOUT = "3s"
-"""Of stages whose answers are lost: nothing else tells that one is."""
+"""The timeout of stages whose responses are lost. Nothing else detects the loss."""
 LOOK_SECONDS = 0.15
-"""Rest of the concurrent reader between two looks."""
+"""The concurrent reader's pause between polls."""
 _PODS = {"source": "reader", "transform": "middle", "sink": "writer"}
 
 
 class Servers(NamedTuple):
-    """The servers that all cases share. One that no case needs, or is unavailable, is None."""
+    """The servers that all cases share. An unneeded or unavailable server is None."""
 
     kafka: KafkaCluster | None = None
     postgresql: str | None = None
@@ -100,7 +103,7 @@ class Servers(NamedTuple):
 
 @dataclass
 class Outcome:
-    """What came of a case; `problem` is empty if it is good, `skipped` if it was run."""
+    """The result of a case. `problem` is empty if it passed, and `skipped` if it ran."""
 
     case: str
     problem: str = ""
@@ -118,14 +121,14 @@ class Outcome:
 
 @dataclass
 class Course:
-    """A case under way, as it is seen from outside.
+    """Observations of a running case.
 
     Attributes:
-        committed: Positions before the harm, by partition.
-        harmed: The harm, when it has happened.
-        read_to: How far the source had been read by then.
-        recovery_seconds: How long after it a record arrived that had not been read by then.
-        is_back: Whether a disk that has lost its power is there again.
+        committed: Each partition's position before the fault.
+        harmed: The fault, once it has happened.
+        read_to: How far the source had been read at the fault.
+        recovery_seconds: The time from the fault until a record arrived that had not been read yet.
+        is_back: Whether the disk has been remounted after a power failure.
         outage_seconds: How long the only Kafka broker took to restart.
     """
 
@@ -138,14 +141,14 @@ class Course:
 
 
 class CaseRun:
-    """Runs one case on a cluster of routers that others have used and will use.
+    """Runs one case on the shared cluster of routers.
 
     Args:
         deployment: The routers.
-        case: Which case.
-        folder: For the account and the processes' data.
-        armed: The file in which routers find their failpoint.
-        servers: Where sinks write that need a server.
+        case: The case.
+        folder: The directory for the counts and the processes' data.
+        armed: The file from which routers read their failpoint.
+        servers: The servers that sinks write to.
     """
 
     def __init__(
@@ -167,10 +170,10 @@ class CaseRun:
         self._target = folder
         self._state: Path | str = folder / "state.sqlite"
         self._pods: dict[str, list[ForkedProcess]] = {kind: [] for kind in _PODS}
-        """By the kind of their service."""
+        """The processes, by the kind of their service."""
 
     async def run(self) -> Outcome:
-        """Run it to its end."""
+        """Run the case and return its outcome."""
         began = time.monotonic()
         self._folder.mkdir(parents=True)
         outcome = Outcome(self._case.name)
@@ -205,7 +208,7 @@ class CaseRun:
         self._kafka.wait_until_replicated()
 
     def _use(self, disk: Mounted) -> None:
-        """Have on a disk of its own what the actor keeps; the rest stays as a witness."""
+        """Put the actor's data on its own disk, so that the other data survives as evidence."""
         self._failpoint.disk = disk
         if self._case.step.actor == "transform":
             self._state = disk.path / "state.sqlite"
@@ -313,7 +316,8 @@ spec:
         service.start()
         self._pods[kind].append(service)
         failpoint = self._failpoint
-        if case.step.name in ("give", "answer"):  # the sidecar sees it, the service suffers
+        # The sidecar observes these steps, but the fault hits the service.
+        if case.step.name in ("give", "answer"):
             failpoint = replace(failpoint, victim=service.pid, victim_port=port)
         described = cluster.add_sidecar(name, sidecar_port, [port])
         sidecar = ForkedProcess(
@@ -352,8 +356,10 @@ spec:
         return self._case.harm != "power" or self._course.is_back or not self._failpoint.harmed()
 
     async def _apply(self) -> None:
-        """Apply the pipeline as soon as a leader takes it: the last case may have harmed one, and
-        exactly-once wants to know the services first.
+        """Apply the pipeline, retrying until it is accepted.
+
+        The previous case may have killed the leader, and exactly-once delivery requires the
+        services to be registered first.
         """
         taken = False
         while not taken:
@@ -363,7 +369,7 @@ spec:
                 await asyncio.sleep(0.1)
 
     async def _see_end(self) -> None:
-        """Note what is committed before the harm, and wait until the pipeline is completed."""
+        """Track the positions committed before the fault, until the pipeline completes."""
         name = self._case.name
         while await self._deployment.phase(name) != "Completed":
             if self._course.harmed is None:
@@ -389,7 +395,7 @@ spec:
             outcome.problem = "no record was dead-lettered"
 
     async def _see_harm(self) -> None:
-        """Wait for the harm, take back what can be, and see new records arrive."""
+        """Wait for the fault, undo it where possible, and wait for new records."""
         course = self._course
         while (harmed := self._failpoint.harmed()) is None:
             await asyncio.sleep(0.01)
@@ -400,11 +406,12 @@ spec:
             while not self._account.wrote_beyond(course.read_to, self._reader.counters):
                 await asyncio.sleep(0.05)
             course.recovery_seconds = time.monotonic() - harmed.at_seconds
-            if self._case.harm == "pause":  # until now it could be sent more, and writes it later
+            # The paused process may have received more records, which it writes later.
+            if self._case.harm == "pause":
                 course.read_to = self._account.read_to()
 
     async def _take_back(self, harmed: Harmed) -> None:
-        """Let a paused process go on after its lease; start again what nobody stands in for."""
+        """Resume a paused process after its lease, and restart processes without a standby."""
         if self._failpoint.disk is not None:
             pods = self._pods[self._case.step.actor]
             for process in pods:
@@ -470,7 +477,7 @@ spec:
             outcome.problem = f"new records came only after {outcome.recovery_seconds} s"
 
     def _broken_promise(self, outcome: Outcome) -> str:
-        """Return what the state or the concurrent reader has against exactly once, if anything."""
+        """Return the exactly-once violation that the state or the reader shows, if any."""
         rows, reader = self._account.rows(), self._reader
         reader.see(rows)
         outcome.taken_back, outcome.looks = len(reader.gone), reader.midway
@@ -479,7 +486,7 @@ spec:
         state = counted(open_database(self._state))
         if state != dict.fromkeys(PARTITIONS, COUNT):
             return f"the state has miscounted: {state}"
-        if self._case.target == "file":  # whoever reads files sees what is not committed yet
+        if self._case.target == "file":  # Readers of files can see uncommitted rows.
             return ""
         if reader.gone:
             return f"the reader has seen {len(reader.gone)} rows that were taken back"

@@ -1,7 +1,7 @@
-"""Somebody who reads the target while it is written, and believes every row.
+"""A reader that polls the destination during writes, to detect dirty reads.
 
-A sink stamps each row with a number that it draws for the call. So a row of a transaction that is
-abandoned is not the one that the next attempt writes, and whoever has seen it misses it for good.
+A sink stamps each row with a random number per call. A row of an aborted transaction therefore
+differs from the row of the next attempt, and the reader notices that it disappeared.
 """
 
 from __future__ import annotations
@@ -12,16 +12,16 @@ from harness.crash.account import PARTITIONS, RECORD_BYTES, add_up
 
 
 class ConcurrentReader:
-    """What was seen of a target so far.
+    """The rows seen in a destination so far.
 
     Args:
-        count: Records in each partition.
+        count: Records per partition.
 
     Attributes:
-        counters: Of all rows that were ever seen; see `add_up`.
-        gone: Rows that were seen, and later were not there, or not the same.
-        twice: The most rows of one look that were of a record which it had already.
-        midway: Looks that found some records, and not all.
+        counters: The counts of all rows ever seen; see `add_up`.
+        gone: Rows that later disappeared or changed.
+        twice: The largest number of duplicates in one poll.
+        midway: The number of polls that found some records, but not all.
     """
 
     def __init__(self, count: int) -> None:
@@ -33,7 +33,7 @@ class ConcurrentReader:
         self.midway = 0
 
     def see(self, rows: Sequence[bytes]) -> None:
-        """Take all rows that are there at one moment."""
+        """Record the result of one poll."""
         now = set(rows)
         self.gone |= self._seen - now
         add_up(now - self._seen, self.counters, self._count)

@@ -1,14 +1,18 @@
-"""Failpoints: a process is harmed right before or right after a step of a delivery.
+"""Failpoints: inject a fault immediately before or after a step of a delivery.
 
-They exist in the processes that this harness starts and nowhere else; the installed commands know
-nothing of them. All processes of a case carry the same failpoint, and whoever reaches it first
-takes the harm: a file that can be made only once says so, and when.
+They exist only in processes that this harness starts. All processes of a case have the same
+failpoint. The first to reach it gets the fault, and records the time in a file that can be created
+only once.
 
-Harms to a process: `kill` is SIGKILL; `pause` is SIGSTOP, and the harness lets the process go on
-after its lease has ended; `cut` shuts all of its connections down, whichever library owns them.
-To a message: `lose` has it never arrive though its connection stands, `twice` has it sent twice.
-`power` stops the disk under a service, which loses all that was not flushed, and kills the service.
-`broker` kills a Kafka broker and spares the process; with `kill`, both may die together.
+The faults are:
+
+- `kill`: SIGKILL.
+- `pause`: SIGSTOP. The harness resumes the process after its lease has expired.
+- `cut`: shuts down all of the process's connections, whichever library owns them.
+- `lose`: drops a message while its connection stays open.
+- `twice`: sends a message twice.
+- `power`: stops a service's disk, which loses all unflushed data, and kills the service.
+- `broker`: kills a Kafka broker only. With `kill`, the broker and the process may both die.
 """
 
 from __future__ import annotations
@@ -33,17 +37,19 @@ PROCESS_HARMS = ("kill", "pause", "cut")
 HARMS = (*PROCESS_HARMS, "lose", "twice", "power")
 MOMENTS = ("before", "after")
 HALF = "half"
-"""Beside a failpoint's mark, once half of the records are read. From then on every hit counts: on
-a busy machine calls are larger, and fewer."""
+"""A file created next to the failpoint's mark once half of the records are read.
+
+From then on any hit triggers the fault, because a busy machine makes fewer, larger calls.
+"""
 _OF_NOBODY = 1 << 30
-"""Added to the number of a call gives one for whose answer nobody waits."""
+"""Added to a call ID to make an ID whose response is ignored."""
 _CREDENTIALS = struct.Struct("3i")
 """A peer's process, user and group, as SO_PEERCRED says them; see unix(7)."""
 
 
 @dataclass(frozen=True)
 class Harmed:
-    """Who was harmed, and when by the monotonic clock, which all processes share."""
+    """The affected process, and the time of the fault on the shared monotonic clock."""
 
     pid: int
     at_seconds: float
@@ -52,18 +58,18 @@ class Harmed:
 
 @dataclass
 class Failpoint:
-    """Where and how a process is harmed, once in a case.
+    """A fault that is injected once per case.
 
     Attributes:
-        step: Name of the step.
-        moment: "before" or "after" it.
+        step: The name of the step.
+        moment: "before" or "after".
         harm: One of `HARMS`.
-        hit: Which time it is reached counts.
-        mark: The file that is made when it happens.
-        victim: Process that is harmed if it is not the one that takes the step; 0: itself.
-        victim_port: Where that one listens.
-        disk: What loses its power.
-        broker: The process of a Kafka broker that is killed first; 0: none.
+        hit: Which occurrence of the step triggers the fault.
+        mark: The file that is created when the fault happens.
+        victim: The process that gets the fault, or 0 for the one that takes the step.
+        victim_port: The victim's listening port.
+        disk: The disk that loses power.
+        broker: The process ID of a Kafka broker to kill first, or 0.
     """
 
     step: str
@@ -77,9 +83,9 @@ class Failpoint:
     broker: int = 0
 
     def reach(self, step: str, moment: str) -> bool:
-        """Say that a step is reached; this may be the end of the process.
+        """Report that a step is reached, which may kill the process.
 
-        Returns whether the caller has to harm the step's message.
+        Returns whether the caller must drop or duplicate the step's message.
         """
         if (step, moment) != (self.step, self.moment):
             return False
@@ -104,7 +110,7 @@ class Failpoint:
         return False
 
     def harmed(self) -> Harmed | None:
-        """Return what has happened, or None."""
+        """Return the fault if it has happened, or None."""
         try:
             return Harmed(**json.loads(self.mark.read_text()))
         except FileNotFoundError:
@@ -124,16 +130,16 @@ class Failpoint:
 
 
 def cut_connections(port: int = 0, pid: int = 0) -> None:
-    """Shut down this process's connections; listeners stay, and pairs of sockets within it.
+    """Shut down this process's connections, except listeners and internal socket pairs.
 
     Args:
-        port: Only those to the process that listens there.
-        pid: The same process: a unix socket knows that of its peer, and no port.
+        port: Limit this to connections to the process that listens on this port.
+        pid: That process's ID, which identifies the peer of a Unix socket.
     """
     for descriptor in list(Path("/proc/self/fd").iterdir()):
         try:
             one = socket.socket(fileno=os.dup(int(descriptor.name)))
-        except OSError:  # no socket, or the descriptor of this very list
+        except OSError:  # Not a socket, or this listing's own descriptor.
             continue
         with one:
             try:
@@ -149,14 +155,15 @@ def _leads_to(one: socket.socket, port: int, pid: int) -> bool:
         return False
     if one.family != socket.AF_UNIX:
         return port in (0, one.getpeername()[1])
-    if not (one.getsockname() or one.getpeername()):  # a pair: an event loop wakes itself with it
+    # A socket pair that an event loop uses to wake itself.
+    if not (one.getsockname() or one.getpeername()):
         return False
     credentials = one.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
     return port == 0 or _CREDENTIALS.unpack(credentials)[0] == pid
 
 
 class WatchedPump(Pump):
-    """A sidecar's pump that says which steps it takes."""
+    """A sidecar pump that reports its steps to a failpoint."""
 
     def __init__(
         self, failpoint: Failpoint, is_middle: bool, *arguments: Any, **parts: Any
@@ -188,7 +195,7 @@ class WatchedPump(Pump):
 
 
 def _copy(effect: effects.Effect) -> effects.Effect:
-    """Return the same once more. Of a call, the answer to the second one is the one that counts."""
+    """Return a duplicate of an effect. For a call, the duplicate's response is ignored."""
     if isinstance(effect, effects.CallService):
         return replace(effect, call_id=effect.call_id + _OF_NOBODY)
     return effect

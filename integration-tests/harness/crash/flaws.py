@@ -1,4 +1,4 @@
-"""Services that break the promise, each in its own way: a judge that lets one pass is worthless."""
+"""Services that violate exactly-once delivery, to prove that the checks detect it."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from conveyor_sdk.destinations.sqlite import database as sqlite
 from harness.staged_files import StagedFiles
 
 FLUSHED_COMMITS = 5
-"""Of a careless service. A database that is lost altogether only holds its pipeline up."""
+"""The commits that a careless service flushes. A wholly lost database would only stall."""
 
 
 def _note_nothing() -> None:
-    """Commit rows or a state without the note of their records."""
+    """Commit rows or state without their deduplication records."""
     sqlite.SqliteTransaction.record = lambda *_: None  # type: ignore[method-assign]
     sqlite.SqliteTransaction.keep = lambda *_: None  # type: ignore[method-assign]
 
 
 def _flush_nothing() -> None:
-    """Say that a transaction is committed before the disk has it."""
+    """Report commits before they are flushed to disk."""
     commit, numbers = sqlite.SqliteDatabase._commit, count(1)
 
     def careless(database: sqlite.SqliteDatabase, connection: Any) -> None:
@@ -33,7 +33,7 @@ def _flush_nothing() -> None:
 
 
 def _show_prepared_rows() -> None:
-    """Let rows be seen from the first phase on. In the end the right ones are there."""
+    """Make rows visible from the prepare phase on. The final rows are still correct."""
 
     def shown(files: StagedFiles, token: str) -> Path:
         return files._folder / f"{token}.rows"
@@ -61,7 +61,7 @@ FLAWS: dict[str, tuple[str, Callable[[], None]]] = {
     "careless-transform": ("transform", _flush_nothing),
     "hasty-target": ("sink", _show_prepared_rows),
 }
-"""By name: whose process has it, and what puts it there."""
+"""For each flaw, the kind of service that has it and the function that installs it."""
 
 
 def run_with(flaw: str, target: Callable[..., None], *arguments: Any) -> None:

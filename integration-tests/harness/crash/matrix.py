@@ -1,8 +1,8 @@
-"""Which cases there are.
+"""The cases of the crash matrix.
 
-At least once, and exactly once into SQLite and into PostgreSQL, every step has every harm. What
-differs for the other targets is the sink: its steps have every harm, and each other step has one.
-Further cases have dead letters, which are redriven at the end (`bugs`), or kill a Kafka broker
+For at-least-once delivery, SQLite and PostgreSQL, every step gets every fault. The other
+destinations differ only in the sink, so the sink's steps get every fault and each other step gets
+one. Further cases have dead letters that are redriven at the end (`bugs`), or kill a Kafka broker
 (`brokers`).
 """
 
@@ -23,11 +23,11 @@ _ONLY_INTO = {
     **dict.fromkeys(("prepare", "decide", "publish"), ("two-phase",)),
 }
 _ON_A_DISK = {"transform": ("table",), "sink": ("table", "file", "two-phase", "objects")}
-"""By actor: the targets with which it is Conveyor's code that has a disk keep what is committed."""
+"""For each actor, the destinations whose durability depends on Conveyor's code."""
 
 
 class Case(NamedTuple):
-    """A harm before or after a step of a pipeline into one of `TARGETS`, perhaps with a flaw."""
+    """A fault before or after a step, with one of `TARGETS` and an optional flaw."""
 
     step: Step
     moment: str
@@ -39,14 +39,14 @@ class Case(NamedTuple):
 
     @property
     def name(self) -> str:
-        """What it is called on the command line, and its pipeline."""
+        """The name on the command line, which is also the pipeline's name."""
         into = self.target if self.exactly_once else ""
         words = self.step.name, self.moment, self.harm, into, self.broker, self.flaw
         return "-".join(filter(None, (*words, "redrive" if self.has_dead_letters else "")))
 
     @property
     def exactly_once(self) -> bool:
-        """What the pipeline promises; else at least once."""
+        """Whether the pipeline is exactly-once rather than at-least-once."""
         return self.target != "counters"
 
 
@@ -123,7 +123,7 @@ QUICK = [
         "propose-before-kill-table-redrive",
     )
 ]
-"""Every step, every harm, and those of a process to every target."""
+"""A subset that covers every step, every fault, and each process fault on every destination."""
 KAFKA = [case for case in CASES if case.target == "topic"]
 KAFKA_QUICK = [
     NAMED[name]

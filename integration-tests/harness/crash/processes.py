@@ -1,8 +1,7 @@
-"""Processes that begin as copies of one that has imported everything.
+"""Processes forked from a server that has already imported everything.
 
-A sidecar needs two seconds of processor time to import what it needs, and a case has eight
-processes. Python's fork server imports once; a copy is there in milliseconds, and no process lives
-longer than its case.
+A sidecar needs two seconds of CPU time for its imports, and a case has eight processes. Python's
+fork server imports once and forks in milliseconds, so every case can have fresh processes.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ _PARENT_DEATH = 1  # PR_SET_PDEATHSIG of prctl(2)
 
 
 class _Child:
-    """A forked process, asked the way `subprocess.Popen` is."""
+    """A forked process with the interface of `subprocess.Popen`."""
 
     def __init__(self, process: BaseProcess) -> None:
         self._process = process

@@ -1,6 +1,6 @@
-"""What the processes of a case run: services, sidecars and routers, each with a failpoint.
+"""The services, sidecars and routers of a case, each with a failpoint.
 
-A router outlives many cases, so its failpoint is a file that it looks for at every commit:
+A router outlives many cases, so it reads its failpoint from a file at every commit:
 
     python -m harness.crash.roles ROUTER-ARGUMENTS...
 """
@@ -66,8 +66,11 @@ from harness.staged_files import StagedFiles
 STEP = 100
 """Records that a source emits at a time."""
 SEEN = "seen"
-"""Beside a failpoint's mark. Until then a source holds its last records back, so that even a slow
-concurrent reader looks while rows are written."""
+"""A file next to the failpoint's mark.
+
+Until it exists, the source holds back its last records, so that even a slow concurrent reader polls
+while rows are being written.
+"""
 ARMED = "CRASH_ROUTERS_ARMED"
 """Names the file in which a router finds its failpoint."""
 _PHASES = {
@@ -76,17 +79,17 @@ _PHASES = {
     "decided": ("publish", "before"),
     "committed": ("publish", "after"),
 }
-"""What the steps of `StagedFiles` are to a failpoint."""
+"""The failpoint step and moment for each step of `StagedFiles`."""
 
 
 def run_sidecar(failpoint: Failpoint, is_middle: bool) -> None:
-    """Run a sidecar whose pump may harm it, or the service beside it."""
+    """Run a sidecar whose pump may inject a fault into it or into its service."""
     node.Pump = functools.partial(WatchedPump, failpoint, is_middle)  # type: ignore[assignment,misc]
     sidecar_main.main([])
 
 
 def run_source(name: str, folder: Path, count: int, pause: float, failpoint: Failpoint) -> None:
-    """Run a source of `count` records in each partition, which rests after each `STEP` of them."""
+    """Run a source of `count` records per partition, pausing after every `STEP` records."""
     file = SourceFile(folder)
 
     async def numbers(
@@ -114,7 +117,7 @@ def open_database(place: Path | str) -> SqliteDatabase | PostgresDatabase:
 
 
 def _watched(database: Database, reach: Callable[[str], object]) -> Any:
-    """Have a database say "before" and "after" around each commit; return it."""
+    """Make a database call `reach` before and after each commit, and return it."""
     transaction = database.transaction
 
     @contextmanager
@@ -129,7 +132,7 @@ def _watched(database: Database, reach: Callable[[str], object]) -> Any:
 
 
 def run_transform(name: str, place: Path | str, failpoint: Failpoint) -> None:
-    """Run a transform that numbers records by a state, which others change, too."""
+    """Run a transform that ranks records using state shared with other instances."""
 
     def count(batch: list[bytes], state: State) -> list[bytes]:
         failpoint.reach("count", "before")
@@ -154,7 +157,7 @@ def run_sink(name: str, folder: Path, count: int, failpoint: Failpoint) -> None:
 
 
 def run_table_sink(name: str, table: Path, failpoint: Failpoint) -> None:
-    """Run a sink that writes exactly once, into a table that others write, too."""
+    """Run an exactly-once sink for a shared SQLite table."""
 
     def write(batch: list[bytes], db: sqlite3.Connection) -> None:
         failpoint.reach("write", "before")
@@ -166,7 +169,7 @@ def run_table_sink(name: str, table: Path, failpoint: Failpoint) -> None:
 
 
 def run_postgresql_sink(name: str, server: str, failpoint: Failpoint) -> None:
-    """Run the same for a table of PostgreSQL."""
+    """Run an exactly-once sink for a shared PostgreSQL table."""
 
     def write(batch: list[bytes], db: psycopg.Connection) -> None:
         failpoint.reach("write", "before")
@@ -178,7 +181,7 @@ def run_postgresql_sink(name: str, server: str, failpoint: Failpoint) -> None:
 
 
 def run_file_sink(name: str, folder: Path, failpoint: Failpoint) -> None:
-    """Run a sink that writes exactly once, into a file that others write, too."""
+    """Run an exactly-once sink for a shared file."""
 
     def write(batch: list[bytes], db: Files) -> None:
         for row in stamped(batch):
@@ -189,7 +192,7 @@ def run_file_sink(name: str, folder: Path, failpoint: Failpoint) -> None:
     def saved(files: Files, notes: str, number: int) -> bool:
         failpoint.reach("write", "before")
         added = save(files, notes, number)
-        failpoint.reach("write", "after")  # the rows are there, and not committed
+        failpoint.reach("write", "after")  # The rows are written but not committed.
         return added
 
     Files.save = saved  # type: ignore[method-assign]
@@ -197,7 +200,7 @@ def run_file_sink(name: str, folder: Path, failpoint: Failpoint) -> None:
 
 
 def run_lake_sink(name: str, folder: Path, failpoint: Failpoint) -> None:
-    """Run a sink that writes exactly once, into a Delta table that others write, too."""
+    """Run an exactly-once sink for a shared Delta table."""
 
     def write(batch: list[bytes], db: Rows) -> None:
         for row in stamped(batch):
@@ -206,7 +209,8 @@ def run_lake_sink(name: str, folder: Path, failpoint: Failpoint) -> None:
     commit = DeltaDatabase._commit
 
     def committed(*arguments: Any) -> None:
-        failpoint.reach("write", "before")  # the notes are there, and nothing names them
+        # The deduplication records are written, but no commit refers to them.
+        failpoint.reach("write", "before")
         commit(*arguments)
         failpoint.reach("write", "after")
 
@@ -224,9 +228,10 @@ def run_object_sink(name: str, folder: Path, failpoint: Failpoint) -> None:
     replace = ObjectFolder.replace
 
     def replaced(*arguments: Any) -> bool:
-        failpoint.reach("write", "before")  # the objects are staged, and nothing names them
+        # The objects are staged, but no manifest refers to them.
+        failpoint.reach("write", "before")
         is_replaced = replace(*arguments)
-        failpoint.reach("write", "after")  # they count, and nobody sees them
+        failpoint.reach("write", "after")  # They are committed but not yet visible.
         return is_replaced
 
     ObjectFolder.replace = replaced  # type: ignore[method-assign]
@@ -247,7 +252,7 @@ def run_topic_sink(
     def committed(writer: Writer) -> None:
         if victim is not None and not failpoint.broker and failpoint.harmed() is None:
             failpoint.broker = victim.pid(servers, name, writer._notes._stage)
-        failpoint.reach("write", "before")  # the messages are there, and nobody may read them
+        failpoint.reach("write", "before")  # The messages are written but not committed.
         commit(writer)
         failpoint.reach("write", "after")
 
@@ -269,7 +274,7 @@ def run_two_phase_sink(name: str, folder: Path, failpoint: Failpoint) -> None:
     def reach(step: str) -> None:
         latest.step = step
         if failpoint.disk is not None and step in ("prepared", "committed"):
-            _flush(folder)  # as a target has to
+            _flush(folder)  # A two-phase destination must flush.
         if step in _PHASES:
             failpoint.reach(*_PHASES[step])
 
@@ -283,7 +288,7 @@ def run_two_phase_sink(name: str, folder: Path, failpoint: Failpoint) -> None:
 
 
 def _flush(folder: Path) -> None:
-    """Have the disk of a folder keep all that it was given."""
+    """Flush the file system that contains a directory."""
     handle = os.open(folder, os.O_RDONLY)
     try:
         ctypes.CDLL(None).syncfs(handle)
@@ -310,7 +315,7 @@ class RouterFailpoint:
 
 
 def watch_commits(failpoint: RouterFailpoint) -> None:
-    """Have this process say when it commits positions, and when it replies."""
+    """Report position commits and their replies to the failpoint."""
     commit, answer = Checkpointer.commit, CheckpointServicer.CommitPositions
 
     async def committed(self: Checkpointer, commits: Sequence[PositionCommit]) -> Answer:
@@ -324,7 +329,7 @@ def watch_commits(failpoint: RouterFailpoint) -> None:
     ) -> checkpoint_pb2.CommitPositionsResponse:
         response = await answer(self, request, context)
         if failpoint.reach("reply", "before"):
-            await asyncio.Event().wait()  # until the caller gives up
+            await asyncio.Event().wait()  # Wait until the caller times out.
         context.add_done_callback(lambda _: failpoint.reach("reply", "after"))
         return response
 

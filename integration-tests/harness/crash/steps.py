@@ -1,10 +1,10 @@
-"""The steps of a delivery at which a process may be harmed, and how a sidecar's pump shows them.
+"""The steps of a delivery at which faults are injected, and their pump events.
 
-A record is emitted by its source, numbered and sent by the sidecar beside it (the reader),
-admitted by another one (the writer), handed to the sink, written, answered; then DONE goes back,
-the reader hears it, proposes a position, and the routers commit it and reply.
+The source emits a record. Its sidecar (the reader) numbers and sends it. Another sidecar (the
+writer) admits it and calls the sink, which writes it and responds. The writer acknowledges it, the
+reader proposes a position, and the routers commit the position and reply.
 
-Exactly once, a transform with a state stands between them, with a sidecar of its own (the middle).
+Exactly-once cases add a stateful transform with its own sidecar (the middle).
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from conveyor_sidecar.core import effects, events
 
 
 class Step(NamedTuple):
-    """One step.
+    """One step of a delivery.
 
     Attributes:
-        name: Short, for the names of cases.
-        actor: Who takes it: source, reader, middle, transform, writer, sink or router.
-        hit: Which time it is reached is the one that counts, so that the harm falls into the flow.
-        what: A sentence.
-        message: The harm that may come to a message here: "lose" or "twice"; empty: there is none.
+        name: A short name, used in case names.
+        actor: source, reader, middle, transform, writer, sink or router.
+        hit: Which occurrence triggers the fault, chosen so that it happens mid-stream.
+        what: A description.
+        message: The message fault that applies here: "lose", "twice" or empty.
     """
 
     name: str
@@ -66,11 +66,11 @@ IN_THE_MIDDLE = {
     "hear": "learn",
     "done": "tell",
 }
-"""What the steps of other sidecars are called where the middle takes them."""
+"""The names of the sidecar steps when the middle takes them."""
 
 
 def step_of_event(event: events.Event) -> str:
-    """Return the step that a sidecar takes by handling an event; empty: none of them."""
+    """Return the step that handling an event represents, or an empty string."""
     match event:
         case events.SourceBatchRead():
             return "number"
@@ -84,7 +84,7 @@ def step_of_event(event: events.Event) -> str:
 
 
 def step_of_effect(effect: effects.Effect) -> str:
-    """Return the step that a sidecar takes by performing an effect; empty: none of them."""
+    """Return the step that performing an effect represents, or an empty string."""
     match effect:
         case effects.CallService():
             return "call"

@@ -1,1 +1,1 @@
-"""A small cluster under steady load for an hour, and whether any process of it grows."""
+"""The soak test: a small cluster under steady load, checked for resource leaks."""

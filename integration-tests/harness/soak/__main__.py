@@ -1,9 +1,9 @@
-"""Let a small cluster live for an hour, and fail if any of its processes grows.
+"""Run a small cluster for an hour, and fail if any process leaks resources.
 
     python -m harness.soak --minutes 60 --json FILE
 
-The first third of the time, at most ten minutes, is the warm-up; a line is fitted to what comes
-after it. Processes that were restarted later than that are not judged.
+The first third of the run, at most ten minutes, is a warm-up. A line is fitted to the remaining
+samples. Processes that were restarted after the warm-up are not checked.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ WARM_UP_S = 600.0
 
 
 async def soak(minutes: float, pause_s: float, folder: Path) -> tuple[Sampler, list[Growth]]:
-    """Run it; returns the samples, and how each process that lived throughout went on."""
+    """Run the soak; return the samples and the growth of each long-lived process."""
     sampler = Sampler(folder)
     async with living(folder) as life:
         began = time.monotonic()
@@ -51,7 +51,7 @@ async def soak(minutes: float, pause_s: float, folder: Path) -> tuple[Sampler, l
 
 
 def progress(minutes: float, life: Life, sampler: Sampler) -> str:
-    """Say in a line how it goes."""
+    """Return a progress line."""
     latest = {one.process: one.samples[-1][1] for one in sampler.series}
     memory = " ".join(f"{name} {one.memory:.0f}" for name, one in latest.items() if "-1" in name)
     happened = sum(life.happened.values())
@@ -59,7 +59,7 @@ def progress(minutes: float, life: Life, sampler: Sampler) -> str:
 
 
 def table(growths: list[Growth]) -> str:
-    """Return one line for each process and figure that moved, and for all of the memory."""
+    """Return a table of each process's memory, and of the other figures that changed."""
     lines = [f"{'PROCESS':20} {'FIGURE':12} {'FIRST':>8} {'LAST':>8} {'PER HOUR':>9}"]
     for one in growths:
         if one.figure == "memory" or one.first != one.last:
@@ -72,7 +72,7 @@ def table(growths: list[Growth]) -> str:
 
 
 def main() -> int:
-    """Run as long as asked; return 1 if anything grew."""
+    """Run the soak, and return 1 if any process leaks."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--minutes", type=float, default=60.0)
     parser.add_argument("--pause", type=float, default=15.0, help="seconds between two events")

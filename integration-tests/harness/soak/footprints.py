@@ -1,7 +1,6 @@
-"""What processes take of their machine, sampled while they live, and whether that grows.
+"""Sample the resource use of processes, and detect growth.
 
-A process that is started again begins a new series. The figures of a process include those of the
-processes that it has started.
+A restarted process begins a new series. A process's figures include its children.
 """
 
 from __future__ import annotations
@@ -18,14 +17,14 @@ from typing import NamedTuple
 from conveyor_cli.processes import LocalProcess, children_of
 
 _PAIRS_MAX = 150
-"""Of so many samples, evenly spread, each pair has a say in the slope."""
+"""The maximum number of evenly spaced samples used to compute a slope."""
 
 
 class Footprint(NamedTuple):
-    """What a process takes at one moment."""
+    """A process's resource use at one moment."""
 
     memory: float
-    """MiB of memory of its own, without files that are mapped."""
+    """Anonymous resident memory in MiB."""
     descriptors: float
     threads: float
     disk: float
@@ -33,11 +32,11 @@ class Footprint(NamedTuple):
 
 
 ALLOWED = Footprint(memory=6.0, descriptors=4.0, threads=2.0, disk=16.0)
-"""By how much each may be higher at the end of a soak than after the warm-up, for noise alone."""
+"""The growth after the warm-up that is tolerated as noise."""
 
 
 class Growth(NamedTuple):
-    """How one figure of one process went on after the warm-up."""
+    """The trend of one figure of one process after the warm-up."""
 
     process: str
     figure: str
@@ -48,18 +47,18 @@ class Growth(NamedTuple):
 
     @property
     def grown(self) -> float:
-        """What the slope comes to over the whole time."""
+        """The fitted growth over the whole period."""
         return self.per_hour * self.minutes / 60
 
     @property
     def too_much(self) -> bool:
-        """Whether this is growth, and no noise."""
+        """Whether the growth exceeds the noise allowance."""
         return self.grown > getattr(ALLOWED, self.figure)
 
 
 @dataclass
 class Series:
-    """The samples of one life of a process, each with its time in seconds; there are some."""
+    """The timestamped samples of one process, from its start to its exit."""
 
     process: str
     pid: int
@@ -91,7 +90,7 @@ def slope(points: Sequence[tuple[float, float]]) -> float:
 
 
 class Sampler:
-    """Keeps the series of a cluster's processes, and of those that they were before."""
+    """Collects a series for each process of a cluster, including those that have exited."""
 
     def __init__(self, directory: Path) -> None:
         """Look for the data of each process below `directory`, under its name."""
@@ -100,13 +99,13 @@ class Sampler:
         self._current: dict[str, Series] = {}
 
     def sample(self, processes: Sequence[LocalProcess]) -> None:
-        """Look at each process that runs."""
+        """Sample each running process."""
         for process in processes:
             if not process.running:
                 continue
             try:
                 footprint = taken(process.pid, self._directory / process.name)
-            except OSError:  # it has ended meanwhile
+            except OSError:  # The process has just exited.
                 continue
             current = self._current.get(process.name)
             if current is None or current.pid != process.pid:
@@ -116,7 +115,7 @@ class Sampler:
 
 
 def taken(pid: int, data: Path) -> Footprint:
-    """Return what a process and those that it has started take."""
+    """Return the resource use of a process and its children."""
     memory = descriptors = threads = 0
     for one in (pid, *children_of(pid)):
         status = dict(
@@ -131,7 +130,7 @@ def taken(pid: int, data: Path) -> Footprint:
 
 
 def _disk_use(folder: Path) -> int:
-    """Return the bytes that files in a folder take; some may go while they are looked at."""
+    """Return a directory's disk use in bytes. Files may disappear during the scan."""
     total = 0
     for path in folder.rglob("*"):
         with suppress(OSError):

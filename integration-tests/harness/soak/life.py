@@ -1,7 +1,6 @@
-"""What happens to the cluster in a soak: pipelines come and go, processes are restarted and killed.
+"""The soak's events: pipelines are created and deleted, and processes restarted and killed.
 
-Of every two processes of a kind one is left alone: it has to live as long as the soak, and is the
-one that may not grow.
+One process of each kind is never disturbed. It runs for the whole soak and is checked for leaks.
 """
 
 from __future__ import annotations
@@ -41,15 +40,15 @@ metadata: {name: refused}
 spec: {source: endless, sink: refusing, deadLetters: {keep: 2m}}
 """
 SOURCE_PAUSE_S = 0.25
-"""Between twenty records of a partition and the next twenty."""
+"""The pause after every twenty records of a partition."""
 ROUTERS = {
-    # Logs are compacted every few minutes, so that one wave of them is no growth.
+    # Compact logs every few minutes, so that one compaction cycle does not look like growth.
     "CONVEYOR_CLUSTER__SNAPSHOT_INTERVAL": "500",
 }
 
 
 class Life:
-    """A running cluster, and one thing after the other that happens to it."""
+    """A running cluster, and the events that disturb it."""
 
     def __init__(self, running: Deployment, directory: Path) -> None:
         self.running = running
@@ -63,7 +62,7 @@ class Life:
         return list(self.running.cluster.processes.values())
 
     async def go_on(self, pause_s: float) -> None:
-        """Let things happen, with pauses between them, until this is cancelled."""
+        """Run events with pauses between them, until cancelled."""
         events: list[Callable[[], Awaitable[None]]] = [
             self._pipeline_comes_and_goes,
             self._sidecar_and_service_restart,
@@ -90,7 +89,7 @@ class Life:
         assert not missing, f"{len(missing)} of {len(wanted)} records are lost, as {min(missing)}"
 
     def written(self) -> int:
-        """Return how many bytes the sink has written: a sign of life."""
+        """Return the number of bytes that the sink has written."""
         return self._output.stat().st_size if self._output.exists() else 0
 
     async def _pipeline_comes_and_goes(self) -> None:
@@ -124,7 +123,7 @@ class Life:
         self._die(self.running.routers[1 + next(self._numbers) % 2])
 
     def _next_pair(self) -> str:
-        """Pick a service that has another one of its kind."""
+        """Pick the second instance of a service."""
         return f"{list(SERVICES)[next(self._numbers) % len(SERVICES)]}-2"
 
     @staticmethod
@@ -140,7 +139,7 @@ class Life:
 
     @staticmethod
     async def _decided(ask: Callable[[], Awaitable[object]]) -> None:
-        """Ask until a leader has answered."""
+        """Retry a request until a leader responds."""
 
         async def answered() -> bool:
             with suppress(ControlError):
@@ -153,7 +152,7 @@ class Life:
 
 @asynccontextmanager
 async def living(directory: Path) -> AsyncIterator[Life]:
-    """Three routers and eight services with their sidecars, with records on their way."""
+    """Run three routers and eight services with sidecars, with records flowing."""
     environment = {
         "ENDLESS_ENOUGH": str(directory / "enough"),
         "ENDLESS_PAUSE_S": str(SOURCE_PAUSE_S),
