@@ -80,7 +80,8 @@ def prose_of_python(source: str) -> str:
     parts = PYTHON_PROSE.split(source)
     return "".join(
         re.sub(r"\{[^{}\n]*\}", "", part) + " "
-        if index % 2 and " " in part
+        # A bytes literal is data, such as the seed of a key.
+        if index % 2 and " " in part and not parts[index - 1].endswith("b")
         else "\n" * part.count("\n")
         for index, part in enumerate(parts)
     )

@@ -10,7 +10,7 @@ from prometheus_client.core import Metric
 from conveyor_router.metrics import RouterCollector
 from conveyor_router.testing import router_cluster
 from conveyor_sidecar.core.account.statistics import EngineStatistics
-from conveyor_sidecar.metrics import _SHELL, EngineCollector
+from conveyor_sidecar.metrics import PROCESS_METRICS, EngineCollector
 from reference.markdown import code_list, table
 
 INTRODUCTION = """\
@@ -32,7 +32,9 @@ PIPELINES = (
 def page() -> Iterator[str]:
     """Yield the tables for routers, sidecars and pipelines."""
     router = asyncio.run(_router_metrics())
-    sidecar = list(EngineCollector(EngineStatistics, lambda: dict.fromkeys(_SHELL, 0.0)).collect())
+    sidecar = list(
+        EngineCollector(EngineStatistics, lambda: dict.fromkeys(PROCESS_METRICS, 0.0)).collect()
+    )
     yield INTRODUCTION
     yield "## Routers"
     yield _table(one for one in router if not one.name.startswith("conveyor_raft_"))

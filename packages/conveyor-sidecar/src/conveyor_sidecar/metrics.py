@@ -53,7 +53,7 @@ _GAUGES = {
     "table_revision": "Revision of the current routing table.",
 }
 
-_SHELL = {
+PROCESS_METRICS = {
     "ready": "1 if the sidecar has a routing table and is not draining.",
     "table_age_seconds": "Seconds since a router last confirmed the sidecar's routing table.",
     "registered": "1 if the sidecar is registered with the routers.",
@@ -116,7 +116,7 @@ class EngineCollector(Collector):
         """Yield the current metrics."""
         for name, value in self._shell().items():
             kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
-            yield kind(f"conveyor_sidecar_{name}", _SHELL.get(name, ""), value=value)
+            yield kind(f"conveyor_sidecar_{name}", PROCESS_METRICS.get(name, ""), value=value)
         statistics = self._engine()
         if statistics is None:
             return
