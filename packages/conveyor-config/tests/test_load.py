@@ -55,7 +55,7 @@ def problems(caught: pytest.ExceptionInfo[SettingsRefused]) -> list[str]:
 
 
 def test_the_specified_file_says_the_defaults(file: Path, tmp_path: Path, monkeypatch: Any) -> None:
-    """The specification's configuration file and no file at all mean the same."""
+    """The specification's configuration file is equivalent to the defaults."""
     monkeypatch.chdir(tmp_path)
     assert router(file=file) == router()
     settings = router(file=file)
@@ -69,7 +69,7 @@ def test_the_specified_file_says_the_defaults(file: Path, tmp_path: Path, monkey
 
 
 def test_flags_outweigh_the_environment_and_that_the_file(file: Path) -> None:
-    """Each layer wins over the one before it, value by value."""
+    """Flags override the environment, which overrides the file, setting by setting."""
     environ = {
         "CONVEYOR_NODE_ID": "1",
         "CONVEYOR_CLUSTER__HEARTBEAT_INTERVAL_MS": "50",
@@ -86,7 +86,7 @@ def test_flags_outweigh_the_environment_and_that_the_file(file: Path) -> None:
 
 
 def test_an_absent_default_file_gives_one_notice(tmp_path: Path, monkeypatch: Any) -> None:
-    """Defaults are used, and it is said once."""
+    """Without the default file, the defaults apply and one notice says so."""
     monkeypatch.chdir(tmp_path)
     notices: list[str] = []
     router(notify=notices.append)
@@ -95,7 +95,7 @@ def test_an_absent_default_file_gives_one_notice(tmp_path: Path, monkeypatch: An
 
 
 def test_a_present_default_file_is_read(tmp_path: Path, monkeypatch: Any) -> None:
-    """config/router.yaml is taken without being named."""
+    """`config/router.yaml` is read by default."""
     monkeypatch.chdir(tmp_path)
     (tmp_path / "config").mkdir()
     (tmp_path / "config/router.yaml").write_text("node_id: 9\n")
@@ -105,7 +105,7 @@ def test_a_present_default_file_is_read(tmp_path: Path, monkeypatch: Any) -> Non
 
 
 def test_an_absent_file_that_was_named_is_an_error(tmp_path: Path) -> None:
-    """A typing mistake in -c must not start a router with defaults."""
+    """A typo in `-c` must not start a router with defaults."""
     with pytest.raises(FileUnreadable, match="No such file"):
         router(file=tmp_path / "absent.yaml")
     with pytest.raises(FileUnreadable, match="directory"):
@@ -133,7 +133,7 @@ def test_an_absent_file_that_was_named_is_an_error(tmp_path: Path) -> None:
 def test_a_mistake_in_the_file_has_file_and_line(
     tmp_path: Path, text: str, line: int, problem: str
 ) -> None:
-    """Every mistake is where it stands; what concerns the whole says whose settings they are."""
+    """An error has its file and line, or names the process if it concerns no single key."""
     path = tmp_path / "r.yaml"
     path.write_text(text)
     environ = {} if text.startswith("node_id") else {"CONVEYOR_NODE_ID": "1"}
@@ -146,7 +146,7 @@ def test_a_mistake_in_the_file_has_file_and_line(
 
 @pytest.mark.parametrize("text", ["a: [", "a: 1\na: 2\n", "a: 1\n---\nb: 2\n"])
 def test_a_file_that_is_no_settings_text(tmp_path: Path, text: str) -> None:
-    """Broken YAML, repeated keys and a second document are refused with the line."""
+    """Invalid YAML, duplicate keys and a second document are rejected with the line."""
     path = tmp_path / "r.yaml"
     path.write_text(text)
     with pytest.raises(YamlRefused, match=r"r\.yaml:\d+:\d+"):
@@ -154,14 +154,14 @@ def test_a_file_that_is_no_settings_text(tmp_path: Path, text: str) -> None:
 
 
 def test_a_section_without_keys_is_the_default(tmp_path: Path) -> None:
-    """All lines of a section commented out leave it as it is."""
+    """A section whose keys are all commented out keeps its defaults."""
     path = tmp_path / "r.yaml"
     path.write_text("cluster:\n  # election_timeout_ms: 300\n")
     assert router(file=path).cluster.election_timeout_ms == 300
 
 
 def test_an_override_of_a_broken_section_does_not_hide_it(tmp_path: Path) -> None:
-    """The file's mistake is reported although the environment speaks of the same section."""
+    """An invalid section is reported even if a variable overrides one of its keys."""
     path = tmp_path / "r.yaml"
     path.write_text("cluster: 5\n")
     environ = {"CONVEYOR_NODE_ID": "1", "CONVEYOR_CLUSTER__SNAPSHOT_INTERVAL": "7"}
@@ -179,7 +179,7 @@ def test_an_override_of_a_broken_section_does_not_hide_it(tmp_path: Path) -> Non
     ],
 )
 def test_an_unknown_variable_is_refused(variable: str, problem: str) -> None:
-    """A variable that nobody reads is a mistake, named with the nearest known one."""
+    """An unknown variable is rejected, with a suggestion if a known one is similar."""
     with pytest.raises(SettingsRefused) as caught:
         router(environ={"CONVEYOR_NODE_ID": "1", variable: "5"})
     (found,) = problems(caught)
@@ -188,7 +188,7 @@ def test_an_unknown_variable_is_refused(variable: str, problem: str) -> None:
 
 
 def test_variables_of_others_are_left_alone() -> None:
-    """Kubernetes, the other process and the command line have variables with the same prefix."""
+    """`CONVEYOR_` variables of Kubernetes, the sidecar and the CLI are ignored."""
     environ = {
         "CONVEYOR_NODE_ID": "1",
         "CONVEYOR_ROUTER_SERVICE_HOST": "10.0.0.1",
@@ -204,7 +204,7 @@ def test_variables_of_others_are_left_alone() -> None:
 
 
 def test_a_mistake_in_a_variable_or_flag_names_it() -> None:
-    """The place is the variable or the flag, and all mistakes come at once."""
+    """All errors are reported together, each with its variable or flag."""
     environ = {"CONVEYOR_NODE_ID": "one", "CONVEYOR_CLUSTER__SNAPSHOT_INTERVAL": "0"}
     with pytest.raises(SettingsRefused) as caught:
         router(environ=environ, flags={"listen_addr": "50051"})
@@ -217,20 +217,20 @@ def test_a_mistake_in_a_variable_or_flag_names_it() -> None:
 
 
 def test_a_missing_node_id_says_how_to_give_it() -> None:
-    """The one setting without a default names flag, variable and key."""
+    """The error for a missing node ID names the flag, the variable and the key."""
     with pytest.raises(SettingsRefused, match=r"--node-id, CONVEYOR_NODE_ID or node_id"):
         router(environ={})
 
 
 def test_two_servers_need_two_ports() -> None:
-    """One address for two servers is named before either is bound; free ports are no clash."""
+    """Two servers on one address are rejected before binding, unless the port is 0."""
     with pytest.raises(SettingsRefused, match=r"listen_addr and raft_addr are both 127\.0\.0\.1:5"):
         router(flags={"listen_addr": "127.0.0.1:5", "raft_addr": "127.0.0.1:5"})
     router(flags={"listen_addr": "127.0.0.1:0", "raft_addr": "127.0.0.1:0"})
 
 
 def test_settings_become_a_raft_config() -> None:
-    """Election timeouts spread over one to two times the setting, addresses go along."""
+    """The election timeout ranges from one to two times the setting; addresses carry over."""
     config = router(flags={"advertise_addr": "router-1:50051"}).raft_config()
     assert (config.election_timeout_min_ms, config.election_timeout_max_ms) == (300, 600)
     assert config.heartbeat_interval_ms == 100
@@ -245,7 +245,7 @@ def test_settings_become_a_raft_config() -> None:
 
 
 def test_the_sidecars_variables_and_defaults() -> None:
-    """Each variable of the specification has its name and its default."""
+    """Each variable has the name and the default that the specification gives it."""
     settings = sidecar()
     assert settings.sidecar_id is None
     assert settings.pod_name == "unknown"
@@ -299,7 +299,7 @@ def test_the_sidecars_variables_and_defaults() -> None:
     ],
 )
 def test_a_mistake_in_the_sidecars_variables(environ: dict[str, str], problem: str) -> None:
-    """Each is refused with the variable's name where one is to blame."""
+    """An invalid value is rejected, with the variable's name if a single one is at fault."""
     with pytest.raises(SettingsRefused) as caught:
         load_settings(SidecarSettings, environ=environ)
     assert problem in "\n".join(problems(caught))
@@ -326,7 +326,7 @@ def announced(name: str, protocol: str) -> dict[str, str]:
 def test_services_that_kubernetes_announces_are_no_settings(
     model: type[RouterSettings] | type[SidecarSettings], protocol: str
 ) -> None:
-    """Whatever a Service is called: like our variables, or near to them, or with two hyphens."""
+    """Variables that Kubernetes sets for a Service are ignored, however it is named."""
     known = {*variables(RouterSettings), *variables(SidecarSettings)}
     names = {variable.removesuffix("_PORT").lower().replace("_", "-") for variable in known}
     names |= {"conveyor", "conveyor-grpc", "conveyor-listen", "conveyor-cluster--x", "conveyor--a"}
@@ -342,7 +342,7 @@ def test_services_that_kubernetes_announces_are_no_settings(
     [("CONVEYOR_GRPC_PORT", "GRPC_PORT"), ("CONVEYOR_CLUSTER_ENDPOINTS", "CLUSTER_ENDPOINT")],
 )
 def test_a_prefix_too_many_is_named(variable: str, meant: str) -> None:
-    """Most variables of a sidecar have none, and others' may have ours."""
+    """A sidecar variable with a needless `CONVEYOR_` prefix is reported; unrelated ones are not."""
     with pytest.raises(SettingsRefused, match=f"{variable}: .*did you mean '{meant}'"):
         load_settings(SidecarSettings, environ={variable: "9092"})
     others = {"CONVEYOR_NODE_NAME": "a", "CONVEYOR_RAFT_ENDPOINT": "a:1", "CONVEYOR_VERSION": "1"}
@@ -352,7 +352,7 @@ def test_a_prefix_too_many_is_named(variable: str, meant: str) -> None:
 def test_a_path_may_begin_with_the_home_folder(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Files and variables see no shell; what an earlier release made under the very name stays."""
+    """`~` is expanded, unless an earlier release created a directory with that literal name."""
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     monkeypatch.chdir(tmp_path)
     (tmp_path / "home").mkdir()
@@ -371,7 +371,7 @@ def test_a_path_may_begin_with_the_home_folder(
 
 
 def test_every_setting_has_a_variable_of_its_own() -> None:
-    """No two settings of a process share one."""
+    """No two settings of a process share a variable."""
     for model in (RouterSettings, SidecarSettings):
         known = variables(model)
         assert len(set(known.values())) == len(known)
@@ -379,21 +379,20 @@ def test_every_setting_has_a_variable_of_its_own() -> None:
 
 @pytest.mark.parametrize("address", ["127.0.0.1:1", "127.9.9.9:1", "localhost:1", "[::1]:1"])
 def test_loopback_may_be_bound(address: str) -> None:
-    """Only this machine can reach these."""
     assert is_loopback(address)
     check_bind(address, insecure=False)
 
 
 @pytest.mark.parametrize("address", ["0.0.0.0:1", "[::]:1", "10.0.0.1:1", "router:1"])
 def test_anything_else_needs_consent(address: str) -> None:
-    """Without certificates the operator has to say that the network is trusted."""
+    """Binding beyond loopback without certificates requires `CONVEYOR_INSECURE`."""
     with pytest.raises(InsecureBindRefused, match="CONVEYOR_INSECURE=true"):
         check_bind(address, insecure=False)
     check_bind(address, insecure=True)
 
 
 def test_both_processes_check_all_they_bind() -> None:
-    """Router: three addresses; sidecar: its host, which insecure opens."""
+    """Every listen address is checked, and an insecure sidecar binds all interfaces."""
     for name in ("listen_addr", "raft_addr", "metrics.listen_addr", "health.listen_addr"):
         flags = {name: "10.0.0.1:50051"}
         with pytest.raises(InsecureBindRefused):
@@ -409,7 +408,7 @@ def test_both_processes_check_all_they_bind() -> None:
 
 
 def test_all_errors_are_of_one_tree() -> None:
-    """A caller catches ConfigError."""
+    """Every configuration error is a `ConfigError`."""
     for error in (FileUnreadable, YamlRefused, SettingsRefused, InsecureBindRefused):
         assert issubclass(error, ConfigError)
 
@@ -427,7 +426,7 @@ def test_all_errors_are_of_one_tree() -> None:
 def test_manifests_do_not_reach_what_is_the_sidecars_own(
     own: dict[str, str], tmp_path: Path
 ) -> None:
-    """Its folder of secrets has nothing else in it."""
+    """The secrets directory must not contain the sidecar's own data or tokens."""
     folder = tmp_path / "secrets"
     environ = {name: value.format(folder) for name, value in own.items()}
     with pytest.raises(SettingsRefused, match="private to the sidecar"):

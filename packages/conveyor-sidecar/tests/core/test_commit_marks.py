@@ -1,4 +1,4 @@
-"""The engine on a bench: dead letters are reported upstream, and commit marks go downstream."""
+"""The engine reports dead letters upstream, and sends commit marks downstream."""
 
 from dataclasses import replace
 

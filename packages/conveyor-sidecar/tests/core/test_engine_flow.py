@@ -1,4 +1,4 @@
-"""The engine alone on a bench: records go on while the routers are away and owners change."""
+"""The engine keeps records flowing while routers are unavailable and owners change."""
 
 from conveyor_sidecar.core.effects import (
     CallService,
@@ -30,7 +30,7 @@ HERE = {"src": "me", "k": "me"}
 
 
 def reading(*partitions: str) -> Harness:
-    """Source and sink on one sidecar, which owns these partitions under term 5."""
+    """Return a sidecar with a source and a sink, which owns these partitions in term 5."""
     bench = Harness(linger_ms=0)
     bench.services_up("src", "k")
     owned = tuple(SourcePartition("src", 0, name, term=5) for name in partitions)
@@ -40,15 +40,16 @@ def reading(*partitions: str) -> Harness:
 
 
 def write(bench: Harness) -> CommitPositions | None:
-    """The sink takes what it was given; return the commit that the engine asks for then."""
+    """Complete the sink's call, and return the commit that the engine then requests."""
     bench.do(CallFinished(bench.one(CallService).call_id))
     commits = bench.got(CommitPositions)
     return commits[0] if commits else None
 
 
 def test_an_hour_without_any_router() -> None:
-    """Records flow, nothing piles up but the distance to the last commit; then one commit makes it
-    good, save for the partition that was given to somebody else meanwhile.
+    """Records flow for an hour without routers, and one commit then catches up.
+
+    Only the uncommitted count grows meanwhile. A partition that was reassigned is revoked.
     """
     bench = reading("0", "1")
     asked = 0
@@ -80,7 +81,7 @@ def test_an_hour_without_any_router() -> None:
 
 
 def test_a_partition_is_released_when_nothing_of_it_is_left() -> None:
-    """Told to drain: read no more, written, committed; said once, and only then."""
+    """A draining partition is released once, after its records are written and committed."""
     bench = reading("0")
     bench.read("a", position=b"1")
     call = bench.one(CallService)
@@ -100,7 +101,7 @@ def test_a_partition_is_released_when_nothing_of_it_is_left() -> None:
 
 
 def test_the_last_position_of_what_drains_is_committed_at_once() -> None:
-    """Others are committed at most so often, and somebody waits for this one."""
+    """The last commit of a draining partition bypasses the rate limit, because a move waits."""
     bench = reading("0")
     bench.read("a", position=b"1")
     bench.do(CallFinished(bench.one(CallService).call_id))
@@ -115,7 +116,7 @@ def test_the_last_position_of_what_drains_is_committed_at_once() -> None:
 
 
 def test_the_end_of_a_partition_is_committed_at_once() -> None:
-    """The last windows wait for it, and whoever waits for the pipeline."""
+    """The end of a partition bypasses the commit rate limit, because the last windows wait."""
     bench = reading("0")
     bench.read("a", position=b"1")
     bench.do(CallFinished(bench.one(CallService).call_id))
@@ -125,7 +126,7 @@ def test_the_end_of_a_partition_is_committed_at_once() -> None:
 
 
 def test_a_partition_is_released_only_when_its_source_has_stopped_reading() -> None:
-    """Two readers of one partition at a time would be one too many for some sources."""
+    """Release waits for the source to stop, because some sources allow only one reader."""
     bench = reading("0")
     leaving = SourcePartition("src", 0, "0", term=5, draining=True)
     bench.table("src>k", HERE, revision=2, partitions=(leaving,))
@@ -136,7 +137,7 @@ def test_a_partition_is_released_only_when_its_source_has_stopped_reading() -> N
 
 
 def test_a_partition_that_may_stay_is_read_on_where_it_was() -> None:
-    """Nobody else shall have it any more: what is under way stays so, and nothing is repeated."""
+    """A cancelled drain resumes reading, without repeating the records in flight."""
     bench = reading("0")
     bench.read("a", position=b"1")
     call = bench.one(CallService)
@@ -152,7 +153,7 @@ def test_a_partition_that_may_stay_is_read_on_where_it_was() -> None:
 
 
 def test_where_reading_was_left_off_is_known_for_as_long_as_it_may_go_on() -> None:
-    """Through a time in which the pipeline does not run; not when the partition has gone."""
+    """The resume point survives a pause, but not a new term of the partition."""
     key = PartitionKey(PIPELINE, "src", "0")
     owned = (SourcePartition("src", 0, "0", term=5),)
     bench = reading("0")
@@ -171,7 +172,7 @@ def test_where_reading_was_left_off_is_known_for_as_long_as_it_may_go_on() -> No
 
 
 def test_a_drain_ends_what_waits_for_a_service_of_the_same_sidecar() -> None:
-    """Others get no more credit; what the sidecar has read itself still needs some."""
+    """During a drain, local stages still get credit for the records that were already read."""
     bench = Harness(linger_ms=0, frame_records=1)
     bench.services_up("src", "t", "k")
     everything = {"src": "me", "t": "me", "k": "me"}
@@ -198,7 +199,7 @@ def test_a_drain_ends_what_waits_for_a_service_of_the_same_sidecar() -> None:
 
 
 def test_who_reads_no_more_still_takes_what_others_send() -> None:
-    """The other processes of the sidecar may have records for it, and it for them."""
+    """After `StopReading` the sources finish, but the engine still accepts records from peers."""
     bench = Harness(linger_ms=0, frame_records=1)
     bench.services_up("src", "k")
     bench.table("src>k", HERE, partitions=(SourcePartition("src", 0, "0", term=5),))

@@ -1,4 +1,4 @@
-"""Lanes on a bench: broken links, other processes, newer owners, tables that change."""
+"""Lanes under broken links, restarted peers, newer terms and table changes."""
 
 from dataclasses import replace
 
@@ -44,7 +44,7 @@ MINE = SourcePartition("src", 0, "0", term=5)
 
 
 def reading(runs: dict[str, str] | None = None, **options: object) -> Harness:
-    """A source sidecar whose records go to other sidecars."""
+    """Return a source sidecar whose records go to other sidecars."""
     bench = Harness(linger_ms=0, **options)
     bench.services_up("src")
     bench.table("src>k", runs or {"src": "me", "k": "other"}, partitions=(MINE,))
@@ -60,7 +60,7 @@ def sink(**options: object) -> Harness:
 
 
 def test_a_broken_link_is_opened_again_and_resumed() -> None:
-    """What the consumer holds is not sent again, what it does not is; sequences go on."""
+    """A resumed lane keeps its sequence, and resends only the frames that the consumer lacks."""
     bench = reading()
     link = bench.link_up()
     bench.read("a", position=b"1")
@@ -78,7 +78,7 @@ def test_a_broken_link_is_opened_again_and_resumed() -> None:
 
 
 def test_words_on_a_link_that_was_replaced_are_not_heard() -> None:
-    """A late DONE of the old link is repeated on the new one; alone it changes nothing."""
+    """An acknowledgement on a replaced link is ignored; the new link repeats it."""
     bench = reading()
     link = bench.link_up()
     bench.read("a", position=b"1")
@@ -88,7 +88,7 @@ def test_words_on_a_link_that_was_replaced_are_not_heard() -> None:
 
 
 def test_another_process_behind_the_address_gets_a_new_lane() -> None:
-    """It remembers nothing: what is kept is framed again with the same lineage."""
+    """A restarted consumer gets the retained records on a new lane, with the same record IDs."""
     bench = reading()
     link = bench.link_up()
     bench.read("a", position=b"1")
@@ -109,7 +109,7 @@ def test_another_process_behind_the_address_gets_a_new_lane() -> None:
 
 
 def test_a_consumer_that_forgot_frames_gets_a_new_lane() -> None:
-    """It wants what was done before: it cannot be the one that ended it."""
+    """A consumer that requests an acknowledged frame has lost its state, and gets a new lane."""
     bench = reading()
     link = bench.link_up()
     for number in range(3):
@@ -127,7 +127,7 @@ def test_a_consumer_that_forgot_frames_gets_a_new_lane() -> None:
 
 
 def test_a_gone_consumer_is_replaced_by_another_instance_at_once() -> None:
-    """Connection refused: nobody waits for a resume; same lineage on another lane."""
+    """After a refused connection, frames move to another instance at once, with the same IDs."""
     bench = reading({"src": "me", "k": "one", "k.1": "two"})
     links = {opened.peer: opened.link for opened in bench.got(OpenLink)}
     for link in links.values():
@@ -142,7 +142,7 @@ def test_a_gone_consumer_is_replaced_by_another_instance_at_once() -> None:
 
 
 def test_a_silent_consumer_is_replaced_after_the_resume_time() -> None:
-    """A broken link may come back for a while; then its frames go elsewhere."""
+    """Frames wait for a broken link until the resume timeout, and then go elsewhere."""
     bench = reading({"src": "me", "k": "one", "k.1": "two"}, resume_ms=1_000)
     links = {opened.peer: opened.link for opened in bench.got(OpenLink)}
     for link in links.values():
@@ -158,7 +158,7 @@ def test_a_silent_consumer_is_replaced_after_the_resume_time() -> None:
 
 
 def test_a_reassigned_consumer_gets_what_was_kept() -> None:
-    """The table moved it: the old lane ends, the new one begins with what is not done."""
+    """A reassigned consumer gets the unacknowledged records on a new lane."""
     bench = reading()
     bench.link_up()
     bench.read("a", position=b"1")
@@ -174,7 +174,7 @@ def test_a_reassigned_consumer_gets_what_was_kept() -> None:
 
 
 def test_records_wait_while_nobody_consumes() -> None:
-    """Retention without a consumer: they go out when one is assigned."""
+    """Records are retained until a consumer is assigned."""
     bench = reading({"src": "me"})
     bench.read("a", position=b"1")
     assert not bench.said().data
@@ -184,7 +184,7 @@ def test_records_wait_while_nobody_consumes() -> None:
 
 
 def test_without_credit_nothing_is_sent() -> None:
-    """Credit is in records and bytes, absolute; a frame may overshoot the bytes."""
+    """Credit is an absolute limit on records and bytes, but a frame may overshoot the bytes."""
     bench = reading()
     link = bench.link_up(records=2, size=1)
     bench.read("aa", "bb", position=b"2")
@@ -196,7 +196,7 @@ def test_without_credit_nothing_is_sent() -> None:
 
 
 def test_a_consumer_that_wants_little_leaves_the_rest_to_others() -> None:
-    """No frame has more than half of what its consumer wants at a time."""
+    """A frame takes at most half of its consumer's window, which leaves records for others."""
     bench = Harness(linger_ms=0)
     bench.services_up("src")
     runs = {"src": "me", "k.0": "one", "k.1": "two"}
@@ -213,7 +213,7 @@ def test_a_consumer_that_wants_little_leaves_the_rest_to_others() -> None:
 
 
 def test_a_busy_lane_lingers_and_merges() -> None:
-    """On an idle lane records leave at once; on a busy one they wait for company."""
+    """An idle lane sends at once, while a busy one lingers to merge records."""
     bench = Harness(linger_ms=5)
     bench.services_up("src")
     bench.table("src>k", {"src": "me", "k": "other"}, partitions=(MINE,))
@@ -229,7 +229,7 @@ def test_a_busy_lane_lingers_and_merges() -> None:
 
 
 def test_stable_marks_ride_ahead_of_the_next_frame() -> None:
-    """What has ended is told downstream with the next data, once per lane."""
+    """A stable mark is sent once per lane, with the next data."""
     bench = reading()
     link = bench.link_up()
     bench.read("a", "b", position=b"2")
@@ -242,7 +242,7 @@ def test_stable_marks_ride_ahead_of_the_next_frame() -> None:
 
 
 def test_a_lane_is_accepted_under_the_very_terms_of_the_table() -> None:
-    """Other terms or another version mean that somebody has an older table."""
+    """A lane is rejected if its terms, version or edge differ from the consumer's table."""
     bench = sink()
     assert bench.hello("src>k").status is LaneStatus.OPEN
     assert bench.hello("src>k", lane=2, terms=(1, 2)).status is LaneStatus.NOT_MINE
@@ -251,7 +251,7 @@ def test_a_lane_is_accepted_under_the_very_terms_of_the_table() -> None:
 
 
 def test_an_older_producer_is_fenced() -> None:
-    """R6: whoever was replaced is told the newer term, at the hello and at every frame."""
+    """R6: a replaced producer is told the newer term, at its hello and at every frame."""
     bench = sink()
     bench.hello("src>k", terms=(3, 1))
     answer = bench.hello("src>k", link="zombie", boot="old", terms=(2, 1))
@@ -263,7 +263,7 @@ def test_an_older_producer_is_fenced() -> None:
 
 
 def test_a_producer_stays_fenced_when_its_successor_has_left() -> None:
-    """With a new, empty lane it would believe that what it had sent was lost. Seed 2501."""
+    """A replaced producer gets no empty lane, which would look like data loss (seed 2501)."""
     bench = sink()
     bench.hello("src>k", link="zombie", boot="old")
     bench.hello("src>k", terms=(3, 1))
@@ -273,7 +273,7 @@ def test_a_producer_stays_fenced_when_its_successor_has_left() -> None:
 
 
 def test_a_producer_that_the_table_replaced_is_fenced_at_its_next_frame() -> None:
-    """It need not say hello again to learn it; its lane gives its credit back."""
+    """A replaced producer is fenced without a new hello, and its credit is reclaimed."""
     bench = sink()
     bench.hello("src>k")
     assert bench.engine.statistics().promised_records
@@ -288,7 +288,7 @@ def test_a_producer_that_the_table_replaced_is_fenced_at_its_next_frame() -> Non
 def test_a_producer_that_the_table_does_not_know_is_heard_while_it_speaks(
     silent_first: bool,
 ) -> None:
-    """It may be newer than the table; when it is silent its credit is given back."""
+    """An unknown producer may be newer than the table, so it keeps its credit while connected."""
     bench = sink()
     bench.table("src>k", {"src": "up", "src.7": "up", "k": "me"}, revision=2)
     bench.hello("src>k", producer=7)
@@ -303,7 +303,7 @@ def test_a_producer_that_the_table_does_not_know_is_heard_while_it_speaks(
 
 
 def test_a_fenced_instance_is_dropped_until_a_newer_term() -> None:
-    """The zombie stops; the same table does not revive it, a newer one does."""
+    """A fenced instance stops, and only a table with a newer term restarts it."""
     bench = reading()
     link = bench.link_up()
     bench.hear(link, LaneMessage(fenced=[Fenced(1, 9)]))
@@ -316,7 +316,7 @@ def test_a_fenced_instance_is_dropped_until_a_newer_term() -> None:
 
 
 def test_a_refused_lane_is_asked_for_again() -> None:
-    """NOT_MINE is no end: after a while, and at the next table, the producer asks again."""
+    """After `NOT_MINE`, the producer retries after a delay and at the next table."""
     bench = reading()
     link = bench.one(OpenLink).link
     bench.do(LinkUp(link))
@@ -330,7 +330,7 @@ def test_a_refused_lane_is_asked_for_again() -> None:
 
 
 def test_a_missing_frame_closes_the_link_so_that_it_resumes() -> None:
-    """A gap means that the link is broken, whatever it says."""
+    """A gap in the sequence is treated as a broken link."""
     bench = sink()
     bench.hello("src>k")
     bench.frame(2, "b")
@@ -341,7 +341,7 @@ def test_a_missing_frame_closes_the_link_so_that_it_resumes() -> None:
 
 
 def test_a_repeated_frame_is_answered_by_its_state() -> None:
-    """R4: open, nothing is said; ended, DONE is said again."""
+    """R4: a duplicate frame is ignored while open, and acknowledged again once complete."""
     bench = sink()
     bench.hello("src>k")
     bench.frame(1, "a")
@@ -355,7 +355,7 @@ def test_a_repeated_frame_is_answered_by_its_state() -> None:
 
 
 def test_a_consumer_resumes_a_lane_on_another_link() -> None:
-    """What it holds is not wanted again; what ended meanwhile is in the answer."""
+    """The response to a resume skips received frames, and has the pending acknowledgements."""
     bench = sink()
     bench.hello("src>k")
     bench.frame(1, "a")
@@ -369,7 +369,7 @@ def test_a_consumer_resumes_a_lane_on_another_link() -> None:
 
 
 def test_a_late_hello_of_a_broken_link_does_not_silence_the_lane() -> None:
-    """Links overtake each other; when the old one breaks, the lane is answered on the new one."""
+    """After a late hello on an old link that then breaks, the lane uses the new link."""
     bench = sink()
     bench.hello("src>k", link="new")
     bench.hello("src>k", link="old")
@@ -382,7 +382,7 @@ def test_a_late_hello_of_a_broken_link_does_not_silence_the_lane() -> None:
 
 
 def test_an_ended_lane_is_not_heard_any_more() -> None:
-    """The producer gave it up: its frames are somebody else's."""
+    """Frames on an ended lane are ignored, because the producer has rerouted them."""
     bench = sink()
     bench.hello("src>k")
     bench.hear("in", LaneMessage(ends=[End(1, 0, "reassigned")]))
@@ -391,7 +391,7 @@ def test_an_ended_lane_is_not_heard_any_more() -> None:
 
 
 def test_a_transform_does_not_work_on_what_was_given_up() -> None:
-    """Its producer frames the records again for somebody else."""
+    """A transform drops queued records of an ended lane, because the producer reroutes them."""
     bench = Harness()
     bench.services_up("t")
     bench.table("src>t>k", {"src": "up", "t": "me"})
@@ -406,7 +406,7 @@ def test_a_transform_does_not_work_on_what_was_given_up() -> None:
 
 
 def test_a_stable_mark_lets_a_sink_forget() -> None:
-    """Below the mark everything counts as ended."""
+    """Records below the stable mark count as acknowledged."""
     bench = sink()
     bench.hello("src>k")
     origin = frame_of("a").origins[0]
@@ -418,7 +418,7 @@ def test_a_stable_mark_lets_a_sink_forget() -> None:
 
 
 def test_a_keyed_edge_sends_a_key_always_to_one_instance() -> None:
-    """The key decides, not the credit."""
+    """On a keyed edge the key selects the instance, regardless of credit."""
     bench = reading({"src": "me", "k": "one", "k.1": "two"})
     links = [opened.link for opened in bench.got(OpenLink)]
     pipeline = bench.engine.table.pipelines["p"]
@@ -456,7 +456,7 @@ def test_a_keyed_edge_sends_a_key_always_to_one_instance() -> None:
 
 
 def test_a_condition_takes_its_records_and_the_rest_is_counted() -> None:
-    """What no edge takes has ended, and nobody needs to guess where it went."""
+    """Records that match no edge are acknowledged and counted as unrouted."""
 
     def odd(frame: Frame) -> list[int]:
         return [place for place, offset in enumerate(frame.offsets) if offset % 2]
@@ -474,14 +474,14 @@ def test_a_condition_takes_its_records_and_the_rest_is_counted() -> None:
 
 
 def test_an_older_table_changes_nothing() -> None:
-    """Tables are taken by revision."""
+    """A table is applied only if its revision is newer."""
     bench = reading()
     for revision in (1, 0):
         assert bench.table("src>k", {"k": "me"}, revision=revision) == []
 
 
 def test_what_is_under_way_goes_on_in_a_version_with_the_same_ways() -> None:
-    """Another timeout, say: nothing is read or sent again."""
+    """A new version with the same topology does not reread or resend anything."""
     bench = reading()
     link = bench.link_up()
     bench.read("a", position=b"1")
@@ -501,7 +501,7 @@ def test_what_is_under_way_goes_on_in_a_version_with_the_same_ways() -> None:
 
 
 def test_a_source_is_told_its_new_configuration_and_goes_on_where_it_was() -> None:
-    """Its stream is opened anew behind the last record that it sent, which is not read again."""
+    """A new config reopens the source's stream after the last record that it sent."""
     bench = reading()
     link = bench.link_up()
     bench.read("a", position=b"1")
@@ -514,7 +514,7 @@ def test_a_source_is_told_its_new_configuration_and_goes_on_where_it_was() -> No
 
 
 def test_a_lane_is_resumed_whoever_has_heard_of_the_new_version() -> None:
-    """The versions of both ends need to agree only when a lane begins."""
+    """Both ends must agree on the pipeline version only to open a lane, not to resume it."""
     bench = sink()
     bench.hello("src>k")
     bench.frame(1, "a")
@@ -525,7 +525,7 @@ def test_a_lane_is_resumed_whoever_has_heard_of_the_new_version() -> None:
 
 
 def test_a_lane_that_is_refused_on_its_link_does_not_outlive_its_producer() -> None:
-    """A watermark of a producer that the table no longer has is not waited for."""
+    """The watermark does not wait for a producer that is no longer in the table."""
     bench = sink()
     bench.hello("src>k")
     assert bench.hello("src>k", terms=(1, 2)).status is LaneStatus.NOT_MINE
@@ -535,7 +535,7 @@ def test_a_lane_that_is_refused_on_its_link_does_not_outlive_its_producer() -> N
 
 
 def test_a_new_version_with_other_ways_begins_anew_at_the_low_mark() -> None:
-    """Everything of the old version is dropped; no ordinal is given twice under the same term."""
+    """A new topology restarts at the low mark, without reusing ordinals within the term."""
     bench = reading()
     link = bench.link_up()
     bench.read("a", position=b"1")
@@ -556,7 +556,7 @@ def test_a_new_version_with_other_ways_begins_anew_at_the_low_mark() -> None:
 
 @pytest.mark.parametrize("size", [700 * 1024, 600 * 1024])
 def test_large_bundles_leave_before_the_end_of_the_turn(size: int) -> None:
-    """No message grows without bound, however much becomes sendable at once."""
+    """Messages stay bounded in size, however many frames become sendable at once."""
     bench = reading()
     link = bench.link_up(records=0, size=0)
     for number in range(4):
@@ -569,7 +569,7 @@ def test_large_bundles_leave_before_the_end_of_the_turn(size: int) -> None:
 
 
 def test_a_table_that_names_a_peer_again_ends_its_back_off() -> None:
-    """A sidecar that came back is connected at once, not when an old back-off is over."""
+    """A peer that returns in the table is connected at once, regardless of earlier backoff."""
     bench = reading()
     for _ in range(8):
         link = bench.one(OpenLink).link
@@ -586,7 +586,7 @@ def test_a_table_that_names_a_peer_again_ends_its_back_off() -> None:
 
 
 def test_all_lanes_together_are_promised_what_the_stage_may_hold() -> None:
-    """Its bound is its own: however many producers there are, and however free the process is."""
+    """The credit of all lanes together is bounded by the stage's own limit."""
     bench = sink(stage_records_max=1_500, records_max=10**6)
     answers = [
         bench.hello("src>k", lane=number + 1, producer=number, link=f"in-{number}")
@@ -597,7 +597,7 @@ def test_all_lanes_together_are_promised_what_the_stage_may_hold() -> None:
 
 
 def test_a_sidecar_of_another_cluster_gets_no_lane() -> None:
-    """Its pipeline, stages and terms may have the very same names; an operator reads of it."""
+    """A lane from another cluster is rejected and logged, even if all its names match."""
     bench = sink(cluster_id="ours")
     opening = LaneOpen(
         1, PIPELINE, 1, "src>k", StageInstance("src", 0, 1), StageInstance("k", 0, 1), 1, 1
@@ -613,7 +613,7 @@ def test_a_sidecar_of_another_cluster_gets_no_lane() -> None:
 
 
 def test_a_producer_names_its_cluster() -> None:
-    """So that the others can tell."""
+    """A hello carries the cluster ID, so that the consumer can check it."""
     bench = reading(cluster_id="ours")
     link = bench.one(OpenLink).link
     bench.do(LinkUp(link))
@@ -623,7 +623,7 @@ def test_a_producer_names_its_cluster() -> None:
 
 
 def test_a_consumer_that_does_not_answer_counts_as_away() -> None:
-    """Its link stands, as when packets are lost on their way; a late answer brings it back."""
+    """A silent consumer on an open link counts as unavailable until it responds."""
     bench = reading()
     link = bench.link_up()
     bench.read("a", position=b"1")

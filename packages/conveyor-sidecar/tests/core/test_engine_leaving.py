@@ -1,4 +1,4 @@
-"""Instances that leave, and sidecars that stop: what they have begun ends, the rest goes back."""
+"""Leaving instances and stopping sidecars finish started work, and return the rest."""
 
 from dataclasses import replace
 
@@ -10,7 +10,7 @@ from sidecar_harness.harness import PIPELINE, Harness, outputs_of
 
 
 def leaving(bench: Harness, *, others: bool = True) -> None:
-    """Let the table say that the sidecar of the only transform drains, and who else there is."""
+    """Mark the only transform instance as leaving, and optionally add a replacement."""
     table = bench.engine.table
     pipeline = table.pipelines[PIPELINE]
     old = next(one for one in pipeline.instances if one.stage == "t")
@@ -22,7 +22,7 @@ def leaving(bench: Harness, *, others: bool = True) -> None:
 
 
 def test_an_instance_that_leaves_ends_what_it_has_begun_and_begins_no_more() -> None:
-    """It is released when that has ended; what waits is left to others, by its producers."""
+    """A leaving instance is released after its started work, and producers reroute the rest."""
     bench = Harness(linger_ms=0)
     bench.services_up("t")
     bench.table("src>t>k", {"src": "up", "t": "me", "k": "down"}, batch=BatchPolicy(records=1))
@@ -42,7 +42,7 @@ def test_an_instance_that_leaves_ends_what_it_has_begun_and_begins_no_more() -> 
 
 
 def test_the_only_instance_of_a_stage_works_on_while_its_sidecar_drains() -> None:
-    """Nobody else could: it leaves when there is somebody."""
+    """The only instance of a stage keeps working until it has a replacement."""
     bench = Harness(linger_ms=0)
     bench.services_up("t")
     bench.table("src>t>k", {"src": "up", "t": "me", "k": "down"}, batch=BatchPolicy(records=1))
@@ -56,7 +56,7 @@ def test_the_only_instance_of_a_stage_works_on_while_its_sidecar_drains() -> Non
 
 
 def test_a_released_instance_stays_released_when_the_others_leave_too() -> None:
-    """The routers may take it away at any moment: a call that it began would be made again."""
+    """A released instance starts no call, because the routers may revoke it at any moment."""
     bench = Harness(linger_ms=0)
     bench.services_up("t")
     bench.table("src>t>k", {"src": "up", "t": "me", "k": "down"})
@@ -71,7 +71,7 @@ def test_a_released_instance_stays_released_when_the_others_leave_too() -> None:
 
 
 def test_a_drain_that_must_end_begins_no_more_calls() -> None:
-    """What it has begun ends, and its producers hear of it; the rest is theirs."""
+    """An immediate drain finishes and acknowledges started calls, but starts no new ones."""
     bench = Harness()
     bench.services_up("k")
     bench.table("src>k", {"src": "up", "k": "me"}, batch=BatchPolicy(records=1))
@@ -90,7 +90,7 @@ def test_a_drain_that_must_end_begins_no_more_calls() -> None:
 
 
 def test_a_drain_does_not_wait_for_a_service_that_has_gone() -> None:
-    """What it had begun is all that can end here."""
+    """If the service is gone, a drain waits only for the calls already started."""
     bench = Harness()
     bench.services_up("k")
     bench.table("src>k", {"src": "up", "k": "me"}, batch=BatchPolicy(records=1))

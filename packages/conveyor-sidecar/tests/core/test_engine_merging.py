@@ -1,4 +1,4 @@
-"""What waits is merged while there is enough to do, and nothing waits where there is not."""
+"""Queued records are merged while the service is busy, and sent at once while it is idle."""
 
 from conveyor_sidecar.core.effects import CallService, GrantSourceCredit
 from conveyor_sidecar.core.events import CallFailed, CallFailureKind, CallFinished, Tick
@@ -9,7 +9,7 @@ MINE = SourcePartition("src", 0, "0", term=5)
 
 
 def sink(concurrency: int = 8, batch: int = 500, **options: int) -> Harness:
-    """A sink whose service takes many calls at a time."""
+    """Return a sink whose service accepts concurrent calls."""
     bench = Harness(**options)
     bench.services_up("k", concurrency=concurrency)
     bench.table("src>k", {"src": "up", "k": "me"}, batch=BatchPolicy(records=batch))
@@ -18,12 +18,12 @@ def sink(concurrency: int = 8, batch: int = 500, **options: int) -> Harness:
 
 
 def called(bench: Harness) -> list[bytes]:
-    """What the services were called with just now."""
+    """Return the bodies of the calls that the last event started."""
     return [call.frame.body for call in bench.got(CallService)]
 
 
 def test_records_are_merged_while_the_service_has_enough_to_do() -> None:
-    """The first ones go on at once; those that come meanwhile share the next call."""
+    """The first records are sent at once, and those that arrive meanwhile share the next call."""
     bench = sink()
     bench.frame(1, "a")
     (first,) = bench.got(CallService)
@@ -37,7 +37,7 @@ def test_records_are_merged_while_the_service_has_enough_to_do() -> None:
 
 
 def test_nobody_waits_long_for_company() -> None:
-    """A service that is slow takes other calls meanwhile."""
+    """Records wait only briefly to be merged, so a slow service still gets concurrent calls."""
     bench = sink()
     for sequence, name in enumerate("abc", 1):
         bench.frame(sequence, name, offsets=(sequence - 1,))
@@ -52,7 +52,7 @@ def test_nobody_waits_long_for_company() -> None:
 
 
 def test_a_full_call_waits_for_nothing() -> None:
-    """Of what is left over the next one is made."""
+    """A full batch is sent without lingering."""
     bench = sink(batch=2)
     for sequence, name in enumerate("abcd", 1):
         bench.frame(sequence, name, offsets=(sequence - 1,))
@@ -60,7 +60,7 @@ def test_a_full_call_waits_for_nothing() -> None:
 
 
 def test_records_that_take_long_are_shared_among_all_calls() -> None:
-    """One call with all of them would leave the others idle."""
+    """Slow records are spread over all call slots, so that none stays idle."""
     bench = sink(concurrency=4)
     bench.frame(1, "a", "b")
     bench.do(CallFinished(bench.one(CallService).call_id), after_ms=400)
@@ -69,7 +69,7 @@ def test_records_that_take_long_are_shared_among_all_calls() -> None:
 
 
 def test_a_call_that_was_too_much_for_its_service_makes_the_next_ones_smaller() -> None:
-    """Its records come back together all the same: most failures are not of that kind."""
+    """A failed call shrinks later calls, but is retried whole, since size is rarely the cause."""
     bench = sink(concurrency=1)
     bench.frame(1, *"abcd")
     call = bench.one(CallService)
@@ -83,7 +83,7 @@ def test_a_call_that_was_too_much_for_its_service_makes_the_next_ones_smaller() 
 
 
 def test_a_busy_lane_takes_what_comes_long_after_its_last_frame() -> None:
-    """Only what follows closely is worth waiting for."""
+    """A busy lane lingers only for records that closely follow its last frame."""
     bench = Harness()
     bench.services_up("src")
     bench.table("src>k", {"src": "me", "k": "other"}, partitions=(MINE,))
@@ -96,7 +96,7 @@ def test_a_busy_lane_takes_what_comes_long_after_its_last_frame() -> None:
 
 
 def test_records_wait_for_company_where_the_processor_is_short() -> None:
-    """Then the sidecar is what everybody waits for; a few records are not held up for that."""
+    """When CPU is scarce, large loads linger longer to merge, but single records do not."""
     bench = sink(batch=2_000, first_call_records=2_000)
     bench.engine.processor_is_short = True
     bench.frame(1, "a")
@@ -111,7 +111,7 @@ def test_records_wait_for_company_where_the_processor_is_short() -> None:
 
 
 def test_a_source_may_begin_with_a_full_call() -> None:
-    """With less credit a call might wait for company that cannot come."""
+    """A source's first credit fills a call, which could otherwise linger in vain."""
     bench = Harness()
     bench.services_up("src")
     bench.table("src>k", {"src": "me", "k": "up"}, partitions=(MINE,))
@@ -119,7 +119,7 @@ def test_a_source_may_begin_with_a_full_call() -> None:
 
 
 def test_a_new_service_gets_no_flood_of_small_calls() -> None:
-    """It is asked for more at once as soon as one call has ended; a slow one gets all its calls."""
+    """Calls to a new service grow after the first response; a slow one gets all its call slots."""
     bench = sink(first_call_records=1)
     bench.frame(1, *"abcdefghijklmn")
     first = bench.got(CallService)
@@ -131,7 +131,7 @@ def test_a_new_service_gets_no_flood_of_small_calls() -> None:
 
 
 def test_no_frame_is_cut_for_a_small_rest() -> None:
-    """What is left of it would have to be told apart from then on."""
+    """A frame is not split to leave a small remainder, which would need separate tracking."""
     bench = sink(concurrency=2)
     bench.frame(1, *"ab")
     bench.do(CallFinished(bench.one(CallService).call_id), after_ms=50)

@@ -1,4 +1,4 @@
-"""Ordered edges on a bench: who waits for whom, and what passes."""
+"""Ordered edges: which records wait for which, and which may overtake."""
 
 from conveyor_sidecar.core.effects import CallService, OpenLink, StoreDeadLetter
 from conveyor_sidecar.core.events import (
@@ -21,7 +21,7 @@ BY_KEY = {"order": Order.KEY}
 
 
 def sink(concurrency: int = 2, **options: object) -> Harness:
-    """A sink behind an edge that is ordered by key."""
+    """Return a sink whose incoming edge is ordered by key."""
     bench = Harness()
     bench.services_up("k", concurrency=concurrency)
     bench.table("src>k", {"src": "up", "k": "me"}, edge=BY_KEY, **options)
@@ -30,12 +30,12 @@ def sink(concurrency: int = 2, **options: object) -> Harness:
 
 
 def called(bench: Harness) -> list[bytes]:
-    """What the last effects hand to services."""
+    """Return the bodies of the calls that the last event started."""
     return [call.frame.body for call in bench.got(CallService)]
 
 
 def test_no_two_calls_have_records_of_one_key() -> None:
-    """The service may take several calls at once; a key waits for its own, others do not."""
+    """With concurrent calls, a record waits only for earlier records of its own key."""
     bench = sink(concurrency=3)
     bench.frame(1, "a1", "b1", keyed=True)
     first = bench.one(CallService)
@@ -49,7 +49,7 @@ def test_no_two_calls_have_records_of_one_key() -> None:
 
 
 def test_a_key_under_retry_is_parked_and_others_pass() -> None:
-    """Each record of the key is written after those before it; the others have gone on."""
+    """A key under retry keeps its order, while other keys continue."""
     bench = sink(concurrency=1)
     bench.frame(1, "a1", "b1", "a2", keyed=True)
     call = bench.one(CallService)
@@ -65,7 +65,7 @@ def test_a_key_under_retry_is_parked_and_others_pass() -> None:
 
 
 def test_what_was_written_too_early_is_written_again() -> None:
-    """A sink that took a2 though a1 failed gets a2 after a1 once more: the newest wins."""
+    """If a2 was written although a1 failed, a2 is written again after a1, so the newest wins."""
     bench = sink()
     bench.frame(1, "a1", "a2", "b1", keyed=True)
     bench.do(CallFinished(bench.one(CallService).call_id, None, (Failure(0, RETRY, ""),)))
@@ -79,7 +79,7 @@ def test_what_was_written_too_early_is_written_again() -> None:
 
 
 def test_a_transform_passes_nothing_on_before_what_failed() -> None:
-    """Outputs that came too early are made again."""
+    """Outputs that would overtake a failed record are discarded and recomputed."""
     bench = Harness(linger_ms=0)
     bench.services_up("t")
     bench.table("src>t>k", {"src": "up", "t": "me", "k": "down"}, edge=BY_KEY)
@@ -98,7 +98,7 @@ def test_a_transform_passes_nothing_on_before_what_failed() -> None:
 
 
 def test_a_key_waits_until_its_dead_letter_is_on_disk() -> None:
-    """Before that a crash would bring the record back, after later ones."""
+    """A key waits for its dead letter to be stored, since a crash would redeliver it too late."""
     bench = sink()
     bench.frame(1, "a1", keyed=True)
     bench.do(CallFinished(bench.one(CallService).call_id, None, (Failure(0, REJECT, ""),)))
@@ -110,7 +110,7 @@ def test_a_key_waits_until_its_dead_letter_is_on_disk() -> None:
 
 
 def test_a_failed_call_is_split_and_its_parts_keep_their_order() -> None:
-    """Parts with a key in common go one after another; what came later waits for all."""
+    """Parts of a split call that share a key run in order, and before later records."""
     bench = sink(concurrency=8)
     bench.frame(1, "a1", "a2", "b1", keyed=True)
     for _ in range(2):
@@ -129,7 +129,7 @@ def test_a_failed_call_is_split_and_its_parts_keep_their_order() -> None:
 
 
 def test_a_parked_batch_above_the_limit_of_a_call_stays_in_order() -> None:
-    """It is cut, and the parts follow each other."""
+    """A parked batch larger than a call is split, and its parts run in order."""
     bench = sink(concurrency=3, batch=BatchPolicy(records=2))
     bench.frame(1, "a1", "a2", "a3", "b1", keyed=True)
     assert called(bench) == [b"a1a2", b"b1"]
@@ -143,7 +143,7 @@ def test_a_parked_batch_above_the_limit_of_a_call_stays_in_order() -> None:
 
 
 def test_the_newest_of_a_turn_is_sent_again_after_an_older_one() -> None:
-    """Even if it has ended: it keeps the last word. What has ended in other turns does not come."""
+    """An acknowledged record is resent after an older one of its key; other keys are not."""
     bench = reader({"src": "me", "k": "one"})
     link = bench.link_up()
     for name in ("a1", "b1", "c1", "b2"):
@@ -160,7 +160,7 @@ def test_the_newest_of_a_turn_is_sent_again_after_an_older_one() -> None:
 
 
 def test_what_waits_holds_the_credit_back() -> None:
-    """A key that is never done cannot fill the process."""
+    """Records that wait for a stuck key use up credit, so they cannot exhaust memory."""
     bench = sink()
     bench.frame(1, "a0", keyed=True)
     held = []
@@ -177,7 +177,7 @@ def test_what_waits_holds_the_credit_back() -> None:
 
 
 def reader(runs: dict[str, str], order: Order = Order.KEY) -> Harness:
-    """A source whose edge keeps an order."""
+    """Return a source whose edge is ordered."""
     bench = Harness(linger_ms=0)
     bench.services_up("src")
     tables(bench, runs, 1, order)
@@ -186,13 +186,13 @@ def reader(runs: dict[str, str], order: Order = Order.KEY) -> Harness:
 
 
 def tables(bench: Harness, runs: dict[str, str], revision: int, order: Order = Order.KEY) -> None:
-    """Give the bench another table."""
+    """Give the engine a new table."""
     mine = SourcePartition("src", 0, "0", term=5)
     bench.table("src>k", runs, revision=revision, partitions=(mine,), edge={"order": order})
 
 
 def test_a_key_moves_when_it_has_ended_where_it_was() -> None:
-    """A second consumer takes half of the keys, each after its records at the first are done."""
+    """A key moves to a new consumer only after its records at the old one are acknowledged."""
     bench = reader({"src": "me", "k": "one"})
     one = bench.link_up()
     bench.read("ba", "ca", keyed=True)
@@ -207,7 +207,7 @@ def test_a_key_moves_when_it_has_ended_where_it_was() -> None:
 
 
 def test_keys_of_a_consumer_that_is_gone_move_in_their_order() -> None:
-    """What it had not ended comes first, then what waited."""
+    """When a consumer is removed, its unacknowledged records move before the queued ones."""
     bench = reader({"src": "me", "k": "one", "k.1": "two"})
     links = [opened.link for opened in bench.got(OpenLink)]
     for link in links:

@@ -1,4 +1,4 @@
-"""Frames that end in parts: who is told, and what is sent again when the rest goes elsewhere."""
+"""Partial acknowledgements: when they are sent, and what is resent after a move."""
 
 from conveyor_sidecar.core.effects import CallService, OpenLink, StoreDeadLetter
 from conveyor_sidecar.core.events import (
@@ -19,7 +19,7 @@ ONE_BY_ONE = BatchPolicy(records=1)
 
 
 def sink() -> Harness:
-    """A sink that takes one record in a call."""
+    """Return a sink that takes one record per call."""
     bench = Harness()
     bench.services_up("k")
     bench.table("src>k", {"src": "up", "k": "me"}, batch=ONE_BY_ONE)
@@ -28,12 +28,12 @@ def sink() -> Harness:
 
 
 def told(bench: Harness) -> list[PartlyDone]:
-    """What the last effects say of frames that are not done."""
+    """Return the partial acknowledgements that the last event sent."""
     return [part for done in bench.said("in").done for part in done.parts]
 
 
 def test_a_sink_tells_what_it_has_written_of_an_open_frame() -> None:
-    """Within milliseconds while others follow, at once where none can: its service has gone."""
+    """Partial acknowledgements are sent within milliseconds, or at once if the service is gone."""
     bench = sink()
     bench.frame(1, "a", "b", "c", "d")
     bench.do(CallFinished(bench.one(CallService).call_id))
@@ -49,7 +49,7 @@ def test_a_sink_tells_what_it_has_written_of_an_open_frame() -> None:
 
 
 def test_a_frame_that_ends_with_its_call_is_told_as_a_frame() -> None:
-    """There is nothing to say of its parts."""
+    """A frame that completes in one call needs no partial acknowledgement."""
     bench = sink()
     bench.frame(1, "a")
     bench.do(CallFinished(bench.one(CallService).call_id))
@@ -57,7 +57,7 @@ def test_a_frame_that_ends_with_its_call_is_told_as_a_frame() -> None:
 
 
 def test_a_record_has_ended_in_the_dead_letters_only_when_it_is_there() -> None:
-    """Its neighbours that are tried again have not."""
+    """A dead letter is acknowledged only once stored, and a retried record is not acknowledged."""
     bench = Harness()
     bench.services_up("k")
     bench.table("src>k", {"src": "up", "k": "me"})
@@ -72,7 +72,7 @@ def test_a_record_has_ended_in_the_dead_letters_only_when_it_is_there() -> None:
 
 
 def test_records_of_a_transform_have_ended_when_their_outputs_have() -> None:
-    """Handled is not ended: another instance would have to make what is lost on its way."""
+    """A transform's input is acknowledged only when its outputs are, since they may be lost."""
     bench = Harness(linger_ms=0)
     bench.services_up("t")
     bench.table("src>t>k", {"src": "up", "t": "me", "k": "down"}, batch=ONE_BY_ONE)
@@ -90,7 +90,7 @@ def test_records_of_a_transform_have_ended_when_their_outputs_have() -> None:
 
 
 def producer(**edge: object) -> tuple[Harness, str]:
-    """A source whose records are with a sink elsewhere."""
+    """Return a source whose sink runs on another sidecar."""
     bench = Harness(linger_ms=0)
     bench.services_up("src")
     bench.table("src>k", {"src": "me", "k": "one"}, partitions=(PARTITION,), edge=edge)
@@ -99,7 +99,7 @@ def producer(**edge: object) -> tuple[Harness, str]:
 
 
 def moved(bench: Harness, **edge: object) -> bytes:
-    """Let the table move the sink, and return the records that it gets at its new place."""
+    """Move the sink, and return the records that its new instance receives."""
     runs, terms = {"src": "me", "k": "two"}, {"k": 2}
     bench.table("src>k", runs, terms=terms, revision=2, partitions=(PARTITION,), edge=edge)
     bench.do(LinkUp(bench.one(OpenLink).link))
@@ -108,7 +108,7 @@ def moved(bench: Harness, **edge: object) -> bytes:
 
 
 def test_what_has_ended_does_not_go_to_the_next_consumer() -> None:
-    """The rest does, and nothing is held when that has ended."""
+    """Only unacknowledged records are resent, and nothing is retained after they complete."""
     bench, link = producer()
     bench.read("a", "b", "c", "d")
     bench.read("e", "f")
@@ -121,7 +121,7 @@ def test_what_has_ended_does_not_go_to_the_next_consumer() -> None:
 
 
 def test_the_last_word_of_a_key_is_said_again_after_an_older_one() -> None:
-    """On an ordered edge a record that has ended follows one of its turn that goes again."""
+    """On an ordered edge, an acknowledged record is resent after an older one of its key."""
     bench, link = producer(order=Order.KEY)
     bench.read("a1", "a2", "b1", keyed=True)
     parts = (PartlyDone(1, [(1, 2)]),)

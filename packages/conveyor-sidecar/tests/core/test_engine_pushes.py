@@ -1,4 +1,4 @@
-"""Pushed batches in the engine: one answer each, no positions."""
+"""Pushed batches get one response each, and have no positions."""
 
 from conveyor_sidecar.core.effects import (
     CommitPositions,
@@ -15,7 +15,7 @@ MINE = pushed_partition(Instance("src", 0, 5, "me", "me:1", "me/src"))
 
 
 def pushed(term: int = 1) -> tuple[Harness, str]:
-    """A sidecar whose source is pushed, with an accepted lane to another one."""
+    """Return a sidecar with a push source and an open lane to another sidecar."""
     bench = Harness(linger_ms=0)
     bench.services_up("src")
     bench.table("src>k", {"src": "me", "k": "other"}, partitions=(MINE,), terms={"src": term})
@@ -37,7 +37,7 @@ def done(bench: Harness, link: str, *ended: int) -> None:
 
 
 def test_each_batch_is_answered_when_it_has_ended() -> None:
-    """Not in the order of their coming: nobody waits for a gap to close; nothing is committed."""
+    """Pushed batches are confirmed in any order, and nothing is committed."""
     bench, link = pushed()
     push(bench, 71, "a", "b")
     push(bench, 72, "c")
@@ -51,7 +51,7 @@ def test_each_batch_is_answered_when_it_has_ended() -> None:
 
 
 def test_what_has_not_ended_is_returned_when_the_instance_goes() -> None:
-    """A newer term begins with nothing: the pushed batches come back to whoever has them."""
+    """When the instance moves, its unacknowledged batches are returned to the pusher."""
     bench, link = pushed()
     push(bench, 71, "a")
     push(bench, 72, "b")
@@ -64,7 +64,7 @@ def test_what_has_not_ended_is_returned_when_the_instance_goes() -> None:
 
 
 def test_a_draining_sidecar_ends_what_it_has_and_returns_what_is_late() -> None:
-    """The partition is revoked, so nothing more is taken."""
+    """A draining sidecar finishes the batches that it has, and returns new ones."""
     bench, link = pushed()
     push(bench, 71, "a")
     bench.do(Drain())

@@ -1,4 +1,4 @@
-"""Slow consumers on a bench: what their edge does, and that the other branches go on."""
+"""The `slow` policies of edges, and their effect on other branches."""
 
 from typing import Any
 
@@ -44,7 +44,7 @@ MINE = SourcePartition("src", 0, "0", term=5)
 def reader(
     slow: Slow, records: int = 10**9, order: Order = Order.NONE, **options: object
 ) -> tuple[Harness, str]:
-    """A source with one edge; its consumer accepts the lane with so much credit."""
+    """Return a source with one edge, whose consumer grants credit for `records`."""
     bench = Harness(linger_ms=0, **options)
     bench.services_up("src")
     edge = {"slow": slow, "timeout_ms": 5_000, "order": order}
@@ -54,13 +54,13 @@ def reader(
 
 
 def committed(bench: Harness) -> list[int]:
-    """The ordinals that the last effects commit."""
+    """Return the ordinals that the last event committed."""
     return [p.ordinal for effect in bench.got(CommitPositions) for p in effect.positions]
 
 
 @pytest.mark.parametrize("sent", [True, False])
 def test_what_is_not_taken_in_time_becomes_dead_letters(sent: bool) -> None:
-    """Waiting or sent, it ends when it is on disk, as an input of the stage that never took it."""
+    """Queued and in-flight records time out into dead letters of the downstream stage."""
     bench, _ = reader(Slow.DEAD_LETTER, records=10 if sent else 0)
     bench.read("a", "b")
     assert bool(bench.said().data) is sent
@@ -77,7 +77,7 @@ def test_what_is_not_taken_in_time_becomes_dead_letters(sent: bool) -> None:
 
 
 def test_an_edge_that_was_given_up_is_patient_again_when_its_consumer_has_caught_up() -> None:
-    """Meanwhile records wait for a second at most."""
+    """After a timeout, records wait at most a second until the consumer has caught up."""
     bench, link = reader(Slow.DEAD_LETTER, records=1)
     bench.read("a")
     lane = bench.said(link).data[0].lane
@@ -94,7 +94,7 @@ def test_an_edge_that_was_given_up_is_patient_again_when_its_consumer_has_caught
 
 
 def test_a_lane_that_is_resumed_does_not_mean_that_its_consumer_has_caught_up() -> None:
-    """Else each flap of the link would block the other branches for the whole patience."""
+    """A resume does not reset the timeout, or each link flap would block the other branches."""
     bench, link = reader(Slow.DEAD_LETTER)
     bench.read("a")
     bench.do(Tick(), after_ms=5_000)
@@ -111,7 +111,7 @@ def test_a_lane_that_is_resumed_does_not_mean_that_its_consumer_has_caught_up() 
 
 
 def test_what_has_ended_behind_a_stuck_key_is_no_dead_letter() -> None:
-    """An ordered edge keeps it until the key has ended, too; it was written all the same."""
+    """An acknowledged record that is retained behind a stuck one is not dead-lettered."""
     bench, link = reader(Slow.DEAD_LETTER, order=Order.KEY)
     bench.read("a", keyed=True)
     bench.read("b", keyed=True)
@@ -125,7 +125,7 @@ def test_what_has_ended_behind_a_stuck_key_is_no_dead_letter() -> None:
 
 
 def test_letters_that_find_no_room_are_known_where_their_records_are() -> None:
-    """The producer holds them, though they are letters of the stage that never took them."""
+    """Dead letters that cannot be stored are counted at the producer, which holds the records."""
     bench, _ = reader(Slow.DEAD_LETTER)
     bench.read("a", "b")
     bench.do(Tick(), after_ms=5_000)
@@ -134,7 +134,7 @@ def test_letters_that_find_no_room_are_known_where_their_records_are() -> None:
 
 
 def test_letters_that_find_no_room_are_noted_once_a_minute() -> None:
-    """They are tried again each second, for hours perhaps, and the log lies on the same disk."""
+    """Storage is retried every second but logged once a minute, as the log shares the disk."""
     bench, _ = reader(Slow.DEAD_LETTER)
     bench.read("a")
     bench.do(Tick(), after_ms=5_000)
@@ -147,7 +147,7 @@ def test_letters_that_find_no_room_are_noted_once_a_minute() -> None:
 
 
 def test_what_may_be_lost_is_dropped_and_counted() -> None:
-    """The position moves on after a second."""
+    """With `slow: drop`, records are dropped and the position advances after a second."""
     bench, _ = reader(Slow.DROP, records=1)
     bench.read("a", "b")
     bench.read("c")
@@ -159,7 +159,7 @@ def test_what_may_be_lost_is_dropped_and_counted() -> None:
 
 
 def test_the_oldest_records_are_dropped_when_there_is_no_room() -> None:
-    """A consumer that comes back sees the present."""
+    """The oldest records are dropped first, so a returning consumer gets the newest."""
     bench, link = reader(Slow.DROP, records=0, stage_records_max=4, frame_records=2)
     for name in "abcdef":
         bench.read(name)
@@ -171,7 +171,7 @@ def test_the_oldest_records_are_dropped_when_there_is_no_room() -> None:
 
 
 def test_a_late_word_about_dropped_records_is_harmless() -> None:
-    """The consumer had them after all; and after a broken link the lane goes on."""
+    """A late acknowledgement of dropped records does not disturb the lane."""
     bench, link = reader(Slow.DROP)
     bench.read("a")
     bench.do(Tick(), after_ms=1_000)
@@ -183,7 +183,7 @@ def test_a_late_word_about_dropped_records_is_harmless() -> None:
 
 
 class Disk(Harness):
-    """A bench whose spilled frames are kept, unless the disk is full."""
+    """A harness that keeps spilled frames, unless its disk is full."""
 
     full = False
 
@@ -211,7 +211,7 @@ class Disk(Harness):
 
 
 def spilling(**edge: Any) -> tuple[Disk, str]:
-    """A source whose only edge spills and has no credit yet."""
+    """Return a source whose only edge spills and has no credit yet."""
     bench = Disk(stage_records_max=16, records_max=1_000)
     bench.services_up("src")
     options = {"slow": Slow.SPILL, "spill_bytes": 2**30, **edge}
@@ -222,12 +222,12 @@ def spilling(**edge: Any) -> tuple[Disk, str]:
 
 
 def sent(bench: Harness, link: str) -> str:
-    """What the last effects send, and say that it is done."""
+    """Return the records that the last event sent."""
     return b"".join(frame.body for frame in bench.said(link).data).decode()
 
 
 def test_what_finds_no_room_waits_on_disk_and_leaves_in_order() -> None:
-    """It costs no memory there, and nothing of it is done before its consumer says so."""
+    """Spilled records use no memory, leave in order, and stay open until acknowledged."""
     bench, link = spilling()
     names = [f"{number:03}" for number in range(200)]
     for name in names:
@@ -251,7 +251,7 @@ def test_what_finds_no_room_waits_on_disk_and_leaves_in_order() -> None:
 
 @pytest.mark.parametrize("trouble", ["full disk", "full edge"])
 def test_an_edge_that_cannot_spill_blocks_and_says_so(trouble: str) -> None:
-    """Nothing is dropped, and when there is room again it goes on."""
+    """An edge that cannot spill drops nothing, and resumes when there is room."""
     bench, link = spilling(spill_bytes=2**30 if trouble == "full disk" else 0)
     bench.full = trouble == "full disk"
     for number in range(16):
@@ -268,7 +268,7 @@ def test_an_edge_that_cannot_spill_blocks_and_says_so(trouble: str) -> None:
 
 
 def test_an_instance_that_goes_leaves_nothing_on_disk() -> None:
-    """What was sent to it is delivered again elsewhere."""
+    """Spilled frames are deleted when their instance moves, because they are redelivered."""
     bench, _ = spilling()
     for number in range(100):
         bench.read(f"{number:03}")
@@ -279,7 +279,7 @@ def test_an_instance_that_goes_leaves_nothing_on_disk() -> None:
 
 
 class Fed(Harness):
-    """A bench whose disk works and whose source knows what it may send."""
+    """A harness that stores dead letters and tracks the source's credit."""
 
     limit = 0
 
@@ -293,7 +293,7 @@ class Fed(Harness):
 
 @pytest.mark.parametrize("slow", list(Slow))
 def test_a_stuck_branch_stops_the_others_only_where_it_blocks(slow: Slow) -> None:
-    """For a minute the source sends what it may; what the process holds stays within its bound."""
+    """Only a blocking edge stalls the other branch, and memory stays bounded under every policy."""
     bench = Fed(linger_ms=0, stage_records_max=50, records_max=200)
     bench.services_up("src")
     edge = {"slow": slow, "timeout_ms": 5_000}

@@ -1,4 +1,4 @@
-"""A transform or a sink on a bench: calls, failures, garbage, dead letters, dedup."""
+"""Transforms and sinks in the engine: calls, failures, dead letters and deduplication."""
 
 from dataclasses import replace
 
@@ -33,7 +33,7 @@ RETRY, REJECT, BUSY = FailureKind.RETRY, FailureKind.REJECT, FailureKind.BUSY
 
 
 def transform(**options: object) -> tuple[Harness, str]:
-    """A transform between two other sidecars, its lanes open on both sides."""
+    """Return a transform with open lanes to sidecars upstream and downstream."""
     bench = Harness(linger_ms=0)
     bench.services_up("t", concurrency=2)
     runs = {"src": "up", "t": "me", "k": "down"}
@@ -44,7 +44,7 @@ def transform(**options: object) -> tuple[Harness, str]:
 
 
 def sink(concurrency: int = 2, **options: int) -> Harness:
-    """A sink whose producer is another sidecar."""
+    """Return a sink whose producer is another sidecar."""
     bench = Harness(**options)
     bench.services_up("k", concurrency=concurrency)
     bench.table("src>k", {"src": "up", "k": "me"})
@@ -57,7 +57,7 @@ def fail(bench: Harness, *failures: Failure) -> None:
 
 
 def test_done_goes_home_only_when_the_outputs_are_done() -> None:
-    """R1 over a hop: received and processed is not done."""
+    """R1: a frame is acknowledged upstream only after its outputs are acknowledged."""
     bench, link = transform()
     bench.frame(1, "a", "b")
     bench.do(CallFinished(bench.one(CallService).call_id, outputs_of(("A", 0), ("B", 1))))
@@ -68,7 +68,7 @@ def test_done_goes_home_only_when_the_outputs_are_done() -> None:
 
 
 def test_a_frame_that_is_filtered_altogether_is_done_at_once() -> None:
-    """Filtered is an end, and it is counted."""
+    """Filtered records are acknowledged and counted."""
     bench, _ = transform()
     bench.frame(1, "a", "b")
     bench.do(CallFinished(bench.one(CallService).call_id, outputs_of()))
@@ -77,7 +77,7 @@ def test_a_frame_that_is_filtered_altogether_is_done_at_once() -> None:
 
 
 def test_what_is_open_is_told_with_its_size_and_age() -> None:
-    """Whoever asks a stage that is stuck learns what it holds and since when."""
+    """A stage reports the count, size and age of its open records."""
     bench, link = transform()
     bench.frame(1, "ab", "c")
     call = bench.one(CallService)
@@ -94,7 +94,7 @@ def test_what_is_open_is_told_with_its_size_and_age() -> None:
 
 
 def test_time_without_credit_is_counted() -> None:
-    """Outputs that no consumer takes are the sign of a slow consumer, and not of linger."""
+    """The time for which outputs wait for credit is counted, as a sign of a slow consumer."""
     bench = Harness(linger_ms=0)
     bench.services_up("t")
     bench.table("src>t>k", {"src": "up", "t": "me", "k": "down"})
@@ -111,7 +111,7 @@ def test_time_without_credit_is_counted() -> None:
 
 
 def test_split_outputs_have_paths_of_their_own() -> None:
-    """Two outputs of one parent are told apart; the offsets stay the parent's."""
+    """Two outputs of one record have different paths, and keep their parent's offset."""
     bench, link = transform()
     bench.frame(1, "a", "b")
     outputs = outputs_of(("A", 1), ("B", 1), ("C", 0))
@@ -124,7 +124,7 @@ def test_split_outputs_have_paths_of_their_own() -> None:
 
 
 def test_fan_out_waits_for_all_branches() -> None:
-    """DONE of one branch is not DONE."""
+    """A frame is acknowledged only after every branch has acknowledged it."""
     bench = Harness(linger_ms=0)
     bench.services_up("t")
     runs = {"src": "up", "t": "me", "k": "down", "l": "down"}
@@ -141,7 +141,7 @@ def test_fan_out_waits_for_all_branches() -> None:
 
 
 def test_fan_in_tells_each_producer_of_its_own_frames() -> None:
-    """Two stages feed one sink in one call; each hears of its own frames."""
+    """Two producers share one call, and each gets acknowledgements for its own frames."""
     bench = Harness()
     bench.services_up("k")
     bench.table("a>k,b>k", {"a": "up", "b": "other", "k": "me"})
@@ -162,7 +162,7 @@ def test_fan_in_tells_each_producer_of_its_own_frames() -> None:
 
 
 def test_a_partly_failed_batch_is_split() -> None:
-    """What was written ends; the rest is tried again alone, with the next attempt."""
+    """Written records are acknowledged, and only the failed one is retried."""
     bench = sink()
     bench.frame(1, "a", "b", "c")
     fail(bench, Failure(1, RETRY, "deadlock"))
@@ -175,7 +175,7 @@ def test_a_partly_failed_batch_is_split() -> None:
 
 
 def test_attempts_exhausted_end_as_a_dead_letter_with_the_reason() -> None:
-    """Three attempts, then reason, detail, attempts and the original bytes on disk, then DONE."""
+    """After the last attempt, the record and its reason are stored before it is acknowledged."""
     bench = sink()
     bench.frame(1, "poison")
     for _ in range(2):
@@ -192,7 +192,7 @@ def test_attempts_exhausted_end_as_a_dead_letter_with_the_reason() -> None:
 
 
 def test_a_rejected_record_is_never_tried_again() -> None:
-    """REJECT goes to the dead letters at the first attempt, each with its own reason."""
+    """Rejected records are dead-lettered at the first attempt, each with its own reason."""
     bench = sink()
     bench.frame(1, "a", "b", "c")
     fail(bench, Failure(2, REJECT, "late"), Failure(0, REJECT, "early"))
@@ -204,7 +204,7 @@ def test_a_rejected_record_is_never_tried_again() -> None:
 
 @pytest.mark.parametrize("kind", [CallFailureKind.BUSY, CallFailureKind.UNREACHABLE])
 def test_a_call_that_is_refused_does_not_count_as_an_attempt(kind: CallFailureKind) -> None:
-    """It says nothing about its records."""
+    """A busy or unreachable service says nothing about the records, so no attempt is used."""
     bench = sink()
     bench.frame(1, "a")
     for _ in range(20):
@@ -215,7 +215,7 @@ def test_a_call_that_is_refused_does_not_count_as_an_attempt(kind: CallFailureKi
 
 
 def test_busy_does_not_count_as_an_attempt() -> None:
-    """A busy target may take as long as it wants."""
+    """A destination may stay busy indefinitely without using up attempts."""
     bench = sink()
     bench.frame(1, "a")
     for _ in range(20):
@@ -226,7 +226,7 @@ def test_busy_does_not_count_as_an_attempt() -> None:
 
 
 def test_a_service_that_never_returns_is_given_up_and_tried_again() -> None:
-    """The deadline is the engine's own; a late answer is ignored."""
+    """The engine enforces the deadline itself, and ignores a late response."""
     bench = sink()
     bench.frame(1, "a")
     first = bench.one(CallService)
@@ -240,7 +240,7 @@ def test_a_service_that_never_returns_is_given_up_and_tried_again() -> None:
 
 
 def test_a_call_with_several_records_has_more_time_and_is_named_when_it_is_given_up() -> None:
-    """What the service has done of it would be done twice."""
+    """A batch gets a longer deadline and a logged timeout, because a retry repeats its work."""
     bench = sink()
     bench.frame(1, *"abcdefghij")
     call = bench.one(CallService)
@@ -256,7 +256,7 @@ def test_a_call_with_several_records_has_more_time_and_is_named_when_it_is_given
 
 
 def test_a_service_is_asked_for_as_much_as_it_manages() -> None:
-    """The first call has one record; after it the size follows the time that calls take."""
+    """The first call has one record, and later sizes follow the duration of calls."""
     bench = sink(concurrency=1, first_call_records=1)
     bench.frame(1, *map(chr, range(48, 108)))
     sizes = []
@@ -269,7 +269,7 @@ def test_a_service_is_asked_for_as_much_as_it_manages() -> None:
 
 
 def test_a_stage_that_was_paused_goes_on_with_calls_as_large_as_before() -> None:
-    """It need not learn once more what its service manages."""
+    """The learned call size survives a pause."""
     bench = sink(concurrency=1, first_call_records=1)
     bench.frame(1, *map(chr, range(48, 108)))
     while calls := bench.got(CallService):
@@ -282,7 +282,7 @@ def test_a_stage_that_was_paused_goes_on_with_calls_as_large_as_before() -> None
 
 
 def test_records_that_a_service_gives_back_come_next_and_lose_no_attempt() -> None:
-    """It had not begun with them: they are neither retries nor too late."""
+    """Records that a service returns unprocessed go first in the next call, as no retry."""
     bench = sink(concurrency=1)
     bench.frame(1, *"abcde")
     first = bench.one(CallService)
@@ -296,7 +296,7 @@ def test_records_that_a_service_gives_back_come_next_and_lose_no_attempt() -> No
 
 
 def test_a_service_that_begins_with_nothing_is_not_called_at_once() -> None:
-    """It would be asked again and again for the same."""
+    """If a service processes nothing, the next call is delayed to avoid a busy loop."""
     bench = sink()
     bench.frame(1, *"ab")
     given_back = [Failure(place, FailureKind.NOT_BEGUN, "") for place in (0, 1)]
@@ -307,7 +307,7 @@ def test_a_service_that_begins_with_nothing_is_not_called_at_once() -> None:
 
 
 def test_one_poisonous_record_takes_no_other_with_it() -> None:
-    """Whole calls that fail are split until the culprit stands alone."""
+    """Failed calls are split until the poison record is isolated."""
     bench = sink()
     bench.frame(1, *"abcdefghij")
     calls, letters, written = [bench.one(CallService)], [], b""
@@ -332,7 +332,7 @@ def test_one_poisonous_record_takes_no_other_with_it() -> None:
 @pytest.mark.parametrize("attempts", [1, 2, 5])
 @pytest.mark.parametrize("shared", [True, False], ids=["raised", "failed"])
 def test_what_a_batch_raises_takes_nobody_but_its_cause(shared: bool, attempts: int) -> None:
-    """A handler of batches raises for one record: the others are written, whoever says it how."""
+    """If a batch handler raises for one record, the others are written, however it is reported."""
     bench = Harness()
     bench.services_up("k", concurrency=2)
     bench.table("src>k", {"src": "up", "k": "me"}, retry=RetryPolicy(attempts, 10, 20))
@@ -374,7 +374,7 @@ def test_what_a_batch_raises_takes_nobody_but_its_cause(shared: bool, attempts: 
     ],
 )
 def test_garbage_ends_as_a_dead_letter_with_a_clear_reason(answer: object, text: str) -> None:
-    """Nothing of a broken answer is used; after the attempts the letter says what was wrong."""
+    """An invalid response is discarded, and the final dead letter says what was wrong."""
     bench, _ = transform()
     bench.frame(1, "a")
     for _ in range(3):
@@ -388,7 +388,7 @@ def test_garbage_ends_as_a_dead_letter_with_a_clear_reason(answer: object, text:
 
 
 def test_nothing_is_called_while_the_service_is_down() -> None:
-    """Records wait; the refusal of an unreachable service does not count."""
+    """Records wait while the service is down, without using up attempts."""
     bench = sink()
     bench.frame(1, "a")
     call = bench.one(CallService)
@@ -401,7 +401,7 @@ def test_nothing_is_called_while_the_service_is_down() -> None:
 
 
 def test_a_service_is_in_use_until_what_it_made_has_ended() -> None:
-    """Whoever takes a service away waits for its calls and their outputs, not for what waits."""
+    """A service is in use while it has calls or outputs in flight, but not for queued records."""
     bench, link = transform(batch=BatchPolicy(records=1))
     assert not bench.engine.service_in_use("me/t")
     bench.frame(1, "a", "b", "c")
@@ -417,7 +417,7 @@ def test_a_service_is_in_use_until_what_it_made_has_ended() -> None:
 
 
 def test_a_source_is_in_use_until_its_position_is_committed() -> None:
-    """Its partitions then move without a record twice."""
+    """A source is in use until it has committed, so its partitions move without duplicates."""
     bench = Harness(linger_ms=0)
     bench.services_up("src")
     partition = SourcePartition("src", 0, "0", 1)
@@ -435,7 +435,7 @@ def test_a_source_is_in_use_until_its_position_is_committed() -> None:
 
 
 def test_waiting_frames_are_merged_up_to_the_batch() -> None:
-    """A busy service gets what came together in one call; DONE is said for every frame."""
+    """Frames queued for a busy service share one call, and all are acknowledged."""
     bench = sink()
     for sequence in range(1, 5):
         bench.frame(sequence, f"r{sequence}", offsets=(sequence,))
@@ -452,7 +452,7 @@ def test_waiting_frames_are_merged_up_to_the_batch() -> None:
 
 
 def test_a_repeated_record_at_a_sink_is_written_once_and_waits() -> None:
-    """R4 and R5 over two lanes: written once; the repetition ends when the first has."""
+    """R4 and R5 across lanes: a duplicate is not written, and is acknowledged with the original."""
     bench = sink()
     bench.frame(1, "a", "b", offsets=(1, 2))
     first = bench.one(CallService)
@@ -468,7 +468,7 @@ def test_a_repeated_record_at_a_sink_is_written_once_and_waits() -> None:
 
 
 def test_credit_stops_when_the_service_is_slow() -> None:
-    """Bounds hold: without an answer no more is promised than the stage may hold."""
+    """Without responses, credit never exceeds what the stage may hold."""
     bench = Harness(stage_records_max=8, frame_records=2)
     bench.services_up("k")
     bench.table("src>k", {"src": "up", "k": "me"})
@@ -486,7 +486,7 @@ def test_credit_stops_when_the_service_is_slow() -> None:
 
 
 def test_former_pipelines_and_processes_are_forgotten_in_time() -> None:
-    """The latest are remembered: a process that is back still has its past."""
+    """Only the most recent former pipelines and processes are remembered."""
     bench = sink()
     (pipeline,) = bench.engine.table.pipelines.values()
     context = bench.engine._context
@@ -505,7 +505,7 @@ def test_former_pipelines_and_processes_are_forgotten_in_time() -> None:
 
 
 def test_a_call_that_is_too_large_is_halved_at_once_and_its_size_remembered() -> None:
-    """It costs no attempt, and the next calls are as small as those that were answered."""
+    """An oversize call is halved without using an attempt, and later calls stay that small."""
     bench = sink()
     bench.frame(1, "aaaa", "bbbb", "cccc", "dddd")
     bench.do(CallFailed(bench.one(CallService).call_id, CallFailureKind.TOO_LARGE, "12 vs. 8"))
@@ -522,7 +522,7 @@ def test_a_call_that_is_too_large_is_halved_at_once_and_its_size_remembered() ->
 
 
 def test_a_record_that_is_too_large_is_a_dead_letter_and_makes_no_other_call_small() -> None:
-    """The answer to one record may be what is too large."""
+    """One oversize record does not shrink other calls, since its response may be the cause."""
     bench = sink()
     bench.frame(1, "abcdefgh")
     bench.do(CallFinished(bench.one(CallService).call_id))

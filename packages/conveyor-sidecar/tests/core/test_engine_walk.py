@@ -1,4 +1,4 @@
-"""The engine alone on a bench: the straight walk of a batch, and its way home."""
+"""The normal path of a batch through the engine, and of its acknowledgement back."""
 
 from dataclasses import replace
 
@@ -48,7 +48,7 @@ KEY = PartitionKey("p", "src", "0")
 
 
 def reading(**options: object) -> tuple[Harness, str]:
-    """A source sidecar with an open source and an accepted lane to another sidecar."""
+    """Return a sidecar with an open source and an open lane to another sidecar."""
     bench = Harness(linger_ms=0, **options)
     bench.services_up("src")
     bench.table("src>k", {"src": "me", "k": "other"}, partitions=(MINE,))
@@ -61,7 +61,7 @@ def done(bench: Harness, link: str, low: int, lane: int = 1, after_ms: int = 0) 
 
 
 def test_a_source_is_opened_where_the_table_says() -> None:
-    """Stream, partition with term and position, credit: in this order."""
+    """The engine opens the stream, then the partition at its position, and then grants credit."""
     bench = Harness()
     bench.services_up("src")
     mine = SourcePartition("src", 0, "0", term=5, resume=b"pos", from_start=False, next_ordinal=9)
@@ -73,7 +73,7 @@ def test_a_source_is_opened_where_the_table_says() -> None:
 
 
 def test_a_batch_goes_out_and_its_done_moves_the_position() -> None:
-    """Source to lane; DONE back; the position is committed, then the source may forget."""
+    """An acknowledged batch is committed, and only then may the source discard it."""
     bench, link = reading()
     bench.read("a", "bb", position=b"2")
     frame = bench.said(link).data[0]
@@ -90,7 +90,7 @@ def test_a_batch_goes_out_and_its_done_moves_the_position() -> None:
 
 
 def test_a_later_batch_does_not_move_the_position_alone() -> None:
-    """R2: the second batch is done, the first is not; nothing is committed."""
+    """R2: nothing is committed while an earlier batch is unacknowledged."""
     bench, link = reading()
     bench.read("a", position=b"1")
     bench.read("b", position=b"2")
@@ -102,7 +102,7 @@ def test_a_later_batch_does_not_move_the_position_alone() -> None:
 
 
 def test_commits_are_spaced_and_repeated_until_decided() -> None:
-    """One request at a time; one without a decision is asked again with what has ended since."""
+    """One commit is in flight at a time, and a failed one is retried with the latest position."""
     bench, link = reading()
     bench.read("a", position=b"1")
     done(bench, link, 1)
@@ -120,7 +120,9 @@ def test_commits_are_spaced_and_repeated_until_decided() -> None:
 
 
 def test_a_refused_commit_fences_the_partition() -> None:
-    """R6: another owner has it; reading stops and what is still under way moves nothing."""
+    """R6: a rejected commit stops the reading, and records in flight no longer move the
+    position.
+    """
     bench, link = reading()
     bench.read("a", position=b"1")
     done(bench, link, 1)
@@ -136,7 +138,7 @@ def test_a_refused_commit_fences_the_partition() -> None:
 
 
 def test_a_finished_partition_is_committed_as_finished_and_completed() -> None:
-    """The end is recorded when everything before it has ended."""
+    """The end of a partition is committed after all its records are acknowledged."""
     bench, link = reading()
     bench.read("a", position=b"1")
     bench.do(SourceFinished(bench.source, bench.stream, "0"))
@@ -149,7 +151,7 @@ def test_a_finished_partition_is_committed_as_finished_and_completed() -> None:
 
 
 def test_a_broken_source_stream_is_read_on_where_it_was() -> None:
-    """Nothing that arrived is read again, nothing that did not is lost."""
+    """A broken source stream resumes after the last record received."""
     bench, _ = reading()
     bench.read("a", position=b"1")
     bench.do(SourceFailed(bench.source, bench.stream, "broken"))
@@ -162,7 +164,7 @@ def test_a_broken_source_stream_is_read_on_where_it_was() -> None:
 
 
 def test_a_named_record_is_a_dead_letter_with_its_ordinal() -> None:
-    """A record above the limit takes its place in the order and ends when its letter is stored."""
+    """An oversize record keeps its ordinal, and is acknowledged when its dead letter is stored."""
     bench, link = reading()
     body, lengths = records_of("a", "b")
     bench.do(
@@ -190,7 +192,7 @@ def test_a_named_record_is_a_dead_letter_with_its_ordinal() -> None:
 
 
 def test_a_record_above_the_limit_is_buried_with_its_bytes() -> None:
-    """A source that does not know the limit loses nothing but the delivery."""
+    """If a source sends a record above the limit, the dead letter keeps its bytes."""
     bench, _ = reading(record_bytes_max=10)
     bench.read("a", "b" * 11, position=b"2")
     assert bench.said().data[0].body == b"a"
@@ -209,7 +211,7 @@ def test_a_record_above_the_limit_is_buried_with_its_bytes() -> None:
     ],
 )
 def test_a_batch_that_breaks_the_contract_closes_the_stream(batch: dict, text: str) -> None:
-    """Nothing of it is used; the note says what was wrong; the position stays."""
+    """An invalid batch is discarded and logged, and the position does not move."""
     bench, _ = reading()
     body, lengths = records_of("a", "b")
     fields = {"position": b"1", "lengths": lengths, **batch}
@@ -221,7 +223,7 @@ def test_a_batch_that_breaks_the_contract_closes_the_stream(batch: dict, text: s
 
 @pytest.mark.parametrize("size", [1, 400_000])
 def test_a_source_that_sends_without_credit_cannot_fill_the_memory(size: int) -> None:
-    """It is closed when it has used its credit up in either unit, and read on from there."""
+    """A source that exceeds its record or byte credit is closed, and later resumed."""
     bench, _ = reading(stage_records_max=100)
     batches = 0
     while not bench.got(CloseSource):
@@ -236,7 +238,7 @@ def test_a_source_that_sends_without_credit_cannot_fill_the_memory(size: int) ->
 
 
 def test_more_room_lets_a_source_read_on_at_once() -> None:
-    """Nobody has to send anything before the new bound counts; a lower one takes nothing away."""
+    """A higher limit grants credit immediately, and a lower one drops nothing."""
     bench, _ = reading(retained_bytes_max=100_000)
     while bench.got(GrantSourceCredit) or not bench.engine.statistics().bytes:
         bench.read("x" * 20_000, position=b"1")
@@ -249,7 +251,7 @@ def test_more_room_lets_a_source_read_on_at_once() -> None:
 
 
 def test_a_replay_in_another_order_is_told_where_offsets_are_promised() -> None:
-    """Stable offsets only grow; a source that breaks its promise is closed with both numbers."""
+    """A source whose stable offsets decrease is reported with both offsets."""
     bench = Harness()
     bench.services_up("src")
     bench.table("src>k", {"src": "me", "k": "other"}, partitions=(MINE,), stable_offsets=True)
@@ -262,7 +264,7 @@ def test_a_replay_in_another_order_is_told_where_offsets_are_promised() -> None:
 
 @pytest.mark.parametrize(("replay_term", "written"), [(0, 1), (6, 2)])
 def test_what_an_operator_has_read_again_is_written_again(replay_term: int, written: int) -> None:
-    """Also where offsets are stable, and a new owner's records are known to the sink."""
+    """After a seek, records are written again, even though their stable offsets are known."""
     bench = Harness(linger_ms=0)
     bench.services_up("src", "k")
     runs = {"src": "me", "k": "me"}
@@ -288,7 +290,7 @@ def test_what_an_operator_has_read_again_is_written_again(replay_term: int, writ
 
 
 def test_local_lanes_go_through_the_same_machinery() -> None:
-    """Source, transform and sink on one sidecar: no link, the same custody."""
+    """Stages on one sidecar need no link, but retain and acknowledge records in the same way."""
     bench = Harness()
     bench.services_up("src", "t", "k")
     bench.table("src>t>k", {"src": "me", "t": "me", "k": "me"}, partitions=(MINE,))
@@ -312,7 +314,7 @@ def test_local_lanes_go_through_the_same_machinery() -> None:
 
 
 def test_a_drain_ends_what_is_open_then_says_so() -> None:
-    """Stop reading, end, commit, and only then `Drained`."""
+    """`Drained` follows only after reading stops and all records are acknowledged and committed."""
     bench, link = reading()
     bench.read("a", position=b"1")
     bench.do(Drain())
@@ -327,14 +329,13 @@ def test_a_drain_ends_what_is_open_then_says_so() -> None:
 
 
 def test_an_idle_engine_drains_at_once() -> None:
-    """Nothing is open, nothing is waited for."""
     bench = Harness()
     bench.do(Drain())
     assert bench.got(Drained)
 
 
 def test_a_partition_that_the_source_refuses_is_told_and_asked_for_again() -> None:
-    """Somebody may mend the source: each minute, and at once when its process comes back."""
+    """A rejected partition is reported, and retried each minute and when the source restarts."""
     bench, _ = reading()
     refused = SourcePartitionFailed(
         bench.source, bench.stream, "0", FailureKind.REJECT, "offset 5 is no longer retained", 0
@@ -363,9 +364,7 @@ def test_a_partition_that_the_source_refuses_is_told_and_asked_for_again() -> No
 
 
 def test_records_leave_before_what_nobody_waits_for() -> None:
-    """A batch reaches the service beside its source before that gets new credit, and what comes of
-    it the next sidecar before anything else is done.
-    """
+    """Calls and outgoing records are dispatched before less urgent effects, such as credit."""
     bench = Harness(linger_ms=0, frame_records=4)
     bench.services_up("src", "t")
     bench.table("src>t>k", {"src": "me", "t": "me", "k": "other"}, partitions=(MINE,))

@@ -1,4 +1,4 @@
-"""The engine alone on a bench: how watermarks begin at sources, travel, and who holds them."""
+"""How watermarks start at sources, propagate through the engine, and are held back."""
 
 import pytest
 
@@ -23,7 +23,7 @@ POLICY = WatermarkPolicy(disorder_ms=1_000, idle_ms=2_000)
 
 
 def reading(line: str = "src>k", partitions: int = 1, **runs: str) -> Harness:
-    """A source sidecar with an open source, and what else it runs."""
+    """Return a sidecar with an open source, and optionally other stages."""
     bench = Harness(linger_ms=0)
     bench.services_up("src", "t", "k")
     mine = tuple(SourcePartition("src", 0, str(n), term=5) for n in range(partitions))
@@ -34,7 +34,7 @@ def reading(line: str = "src>k", partitions: int = 1, **runs: str) -> Harness:
 
 
 def rounds(bench: Harness, count: int = 1) -> list[Watermark]:
-    """Let rounds pass; return what was said on lanes to others."""
+    """Run watermark rounds, and return the watermarks sent to other sidecars."""
     said = []
     for _ in range(count):
         bench.do(Tick(), after_ms=200)
@@ -43,7 +43,7 @@ def rounds(bench: Harness, count: int = 1) -> list[Watermark]:
 
 
 def test_a_record_holds_the_watermark_until_it_has_ended() -> None:
-    """The low mark counts, as for positions, and not the last DONE."""
+    """The watermark follows the low mark, as positions do, not the latest acknowledgement."""
     bench = reading()
     link = bench.link_up()
     bench.read("a", event_time_us=10 * S)
@@ -56,7 +56,7 @@ def test_a_record_holds_the_watermark_until_it_has_ended() -> None:
 
 
 def test_a_retry_holds_the_watermark_of_all_stages_and_calls_bring_it() -> None:
-    """Source and sink on one sidecar: a stage hears of it one round after the stage before it."""
+    """A retried record holds back the watermark, which then advances one stage per round."""
     bench = reading("src>k", k="me")
     bench.read("a", event_time_us=10 * S)
     first = bench.one(CallService)
@@ -72,7 +72,7 @@ def test_a_retry_holds_the_watermark_of_all_stages_and_calls_bring_it() -> None:
 
 
 def test_a_partition_without_records_is_named_then_left_out() -> None:
-    """It holds the watermark until it is idle; when it comes back it holds it where it is."""
+    """An empty partition holds back the watermark until it is idle, and again when it resumes."""
     bench = reading(partitions=2)
     link = bench.link_up()
     bench.read("a", partition="0", event_time_us=10 * S)
@@ -103,7 +103,7 @@ def test_a_source_that_is_read_out_has_the_last_word() -> None:
 
 
 def test_an_idle_source_lets_the_engine_rest() -> None:
-    """Rounds end when nothing can change without an event."""
+    """Watermark rounds stop when nothing can change without an event."""
     bench = reading()
     bench.link_up()
     assert rounds(bench, 12) == [UNKNOWN, Watermark(None, Flow.IDLE)]
@@ -111,7 +111,7 @@ def test_an_idle_source_lets_the_engine_rest() -> None:
 
 
 def test_a_lane_that_is_resumed_is_told_again() -> None:
-    """What was said on a broken link may not have arrived."""
+    """The watermark is resent on a resumed lane, because it may have been lost."""
     bench = reading()
     link = bench.link_up()
     bench.read("a", event_time_us=10 * S)
@@ -127,7 +127,7 @@ def test_a_lane_that_is_resumed_is_told_again() -> None:
 
 @pytest.mark.parametrize("says", [True, False], ids=["it speaks", "an older release"])
 def test_every_producer_of_the_table_is_waited_for(says: bool) -> None:
-    """One that never says anything leaves the watermark unknown, and nothing else happens."""
+    """A producer that sends no watermark leaves it unknown, but records still flow."""
     bench = Harness()
     bench.services_up("k")
     bench.table("src>k", {"src": "up", "src.1": "other", "k": "me"})
@@ -146,7 +146,7 @@ def test_every_producer_of_the_table_is_waited_for(says: bool) -> None:
 
 
 def test_a_producer_that_moves_holds_the_watermark_until_its_successor_speaks() -> None:
-    """Its records come again, from before those of the others."""
+    """A moved producer holds back the watermark, because its older records are redelivered."""
     bench = Harness()
     bench.services_up("k")
     runs = {"src": "up", "src.1": "other", "k": "me"}
@@ -170,7 +170,7 @@ def test_a_producer_that_moves_holds_the_watermark_until_its_successor_speaks() 
 
 
 def test_a_partition_that_has_no_credit_is_not_idle() -> None:
-    """Others of its source have all of it: nobody knows whether there are records."""
+    """A partition without credit is not idle, because it may have unread records."""
     bench = Harness(linger_ms=0, stage_records_max=2)
     bench.services_up("src")
     mine = tuple(SourcePartition("src", 0, str(n), term=5) for n in range(2))
@@ -187,7 +187,7 @@ def test_a_partition_that_has_no_credit_is_not_idle() -> None:
 
 
 def test_a_partition_that_moves_holds_the_watermark_until_its_new_owner_waits_for_it() -> None:
-    """The other reader is further; it takes the partition over a moment later."""
+    """The watermark does not jump to a faster reader's value while a partition is handed over."""
     bench = Harness(watermark_handover_ms=1_000)
     bench.services_up("k")
     bench.table("src>k", {"src": "up", "src.1": "other", "k": "me"})
@@ -210,7 +210,7 @@ def test_a_partition_that_moves_holds_the_watermark_until_its_new_owner_waits_fo
 
 
 def test_a_reader_in_the_place_of_another_is_waited_for() -> None:
-    """It has nothing to read; who has what its predecessor had may not know of it yet."""
+    """A reader without partitions is idle only after the handover period."""
     bench = Harness(linger_ms=0, watermark_handover_ms=1_000)
     bench.services_up("src")
     bench.table("src>k", {"src": "me", "k": "other"}, watermark=POLICY)
@@ -220,7 +220,7 @@ def test_a_reader_in_the_place_of_another_is_waited_for() -> None:
 
 
 def test_consumers_of_windows_hear_how_far_those_are_given_out() -> None:
-    """Not before that has ended; the end of all sources is none of theirs before they are asked."""
+    """A windowed stage's watermark covers only acknowledged windows, and ends after its flush."""
     bench = Harness(linger_ms=0)
     bench.services_up("t")
     stages = {"t": "me", "k": "other"}
@@ -248,7 +248,7 @@ def test_consumers_of_windows_hear_how_far_those_are_given_out() -> None:
 
 
 def test_a_stage_that_reports_windows_holds_consumers_without_hearing_of_the_end() -> None:
-    """It reports 0 while it knows no time. Nothing can follow the end of its sources."""
+    """A stage that reports its windows holds back the watermark until its sources finish."""
     bench = Harness(linger_ms=0)
     bench.services_up("t")
     bench.table("src>t>k", {"t": "me", "k": "other"})

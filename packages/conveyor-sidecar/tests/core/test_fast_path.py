@@ -1,4 +1,4 @@
-"""A record that comes alone leaves before the engine has kept its accounts, and no other does."""
+"""Only a record that arrives alone is dispatched before the engine's bookkeeping."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ MINE = SourcePartition("src", 0, "0", term=5)
 
 
 class Departures(Harness):
-    """An engine whose records leave while a turn goes on.
+    """A harness that records the effects dispatched during a turn.
 
     Attributes:
-        left: What has left so in the last turn.
-        early: What of it left while the accounts were those of before the turn.
+        left: The effects dispatched during the last turn.
+        early: Those that were dispatched before the bookkeeping changed.
     """
 
     def __init__(self, **options: int) -> None:
@@ -30,7 +30,7 @@ class Departures(Harness):
         self.engine.perform_now = self._leave
 
     def begin(self) -> None:
-        """The next turn begins."""
+        """Start the next turn."""
         self.left, self.early, self._before = [], [], self._accounts()
 
     def _leave(self, effects: list[Effect]) -> None:
@@ -45,7 +45,7 @@ class Departures(Harness):
 
 
 def near(**options: int) -> tuple[Departures, str]:
-    """A sidecar with a source and a transform, whose consumer is elsewhere; and the link there."""
+    """Return a sidecar with a source and a transform, and the link to their remote consumer."""
     bench = Departures(**options)
     bench.services_up("src", "t")
     bench.table("src>t>k", {"src": "me", "t": "me", "k": "other"}, partitions=(MINE,))
@@ -75,7 +75,7 @@ def test_a_lone_record_passes_a_sidecar_before_its_accounts() -> None:
 
 
 def test_the_way_can_be_closed() -> None:
-    """Then the same record leaves in the same turn, after the accounts."""
+    """With the fast path disabled, a record leaves in the same turn, after the bookkeeping."""
     bench, _ = near(fast_path=False)
     bench.read("a")
     assert not bench.early
@@ -87,7 +87,8 @@ def test_a_sink_is_called_before_the_accounts_with_what_it_has_not_seen() -> Non
     bench.services_up("k")
     bench.table("src>k", {"src": "other", "k": "me"})
     bench.hello("src>k")
-    for sequence, early in ((1, False), (2, True), (3, True)):  # of an unknown origin nothing is
+    # The first record of an unknown origin does not take the fast path.
+    for sequence, early in ((1, False), (2, True), (3, True)):
         bench.begin()
         bench.frame(sequence, "a", offsets=(sequence,))
         (call,) = bench.left
@@ -108,7 +109,7 @@ def test_what_does_not_come_alone_leaves_after_the_accounts() -> None:
 
 
 def test_behind_many_that_have_not_ended_a_record_waits_as_long_as_others() -> None:
-    """Where the processor is short that is longer than elsewhere."""
+    """Behind many records in flight, a record lingers as usual, and longer if CPU is scarce."""
     bench, link = near(busy_records=8)
     bench.engine.processor_is_short = True
     for outputs, sent in (("ABCDEFGHI", True), ("J", False)):
@@ -135,7 +136,7 @@ def test_where_much_waits_for_the_processor_nothing_leaves_early(busy_records: i
 def test_a_record_that_has_left_on_a_wrong_way_ends_the_engine(
     names: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its senders still have it, and nobody goes on from a false state."""
+    """A fast-path mismatch stops the engine; the senders still retain the record."""
     bench, _ = near()
     bench.read("x")
     (wrong,) = bench.early

@@ -1,6 +1,6 @@
-"""Thousands of partitions: what is done for one of them does not depend on the others.
+"""The cost of one partition does not depend on the number of partitions.
 
-Work is counted in steps of the interpreter, which are the same on every machine.
+Work is counted in interpreter steps, which are the same on every machine.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def table(bench: Harness, count: int, revision: int = 1, **fields: Any) -> None:
 
 
 def opened(bench: Harness) -> list[str]:
-    """Let time pass until nothing more is opened; return what was."""
+    """Advance time until no more partitions open, and return those that did."""
     names: list[str] = []
     while found := bench.got(OpenPartition):
         names += [one.partition for one in found]
@@ -50,7 +50,7 @@ def opened(bench: Harness) -> list[str]:
 
 
 def reading(count: int) -> Harness:
-    """A sidecar that reads so many partitions and writes their records."""
+    """Return a sidecar that reads `count` partitions and writes their records."""
     bench = Harness(linger_ms=0)
     bench.services_up("src", "k")
     table(bench, count)
@@ -61,7 +61,7 @@ def reading(count: int) -> Harness:
 
 
 def carry(bench: Harness, partition: str = "0") -> None:
-    """One record from its source to the commit, a round of watermarks, and a heartbeat."""
+    """Move one record from source to commit, then run a watermark round and a heartbeat."""
     bench.read("a", partition=partition, event_time_us=10 * S)
     bench.do(CallFinished(bench.one(CallService).call_id))
     if not bench.got(CommitPositions):
@@ -82,7 +82,7 @@ def test_a_record_costs_the_same_however_many_partitions_there_are() -> None:
 
 
 def everything(count: int) -> int:
-    """Have one record of each partition written and committed; return the steps of it all."""
+    """Write and commit one record for each partition, and return the total steps."""
     bench = Harness(linger_ms=0)
     committed: set[str] = set()
     answers: list[Event] = []
@@ -113,12 +113,12 @@ def everything(count: int) -> int:
 
 
 def test_ten_times_the_partitions_cost_ten_times_as_much() -> None:
-    """From the first table to the last commit."""
+    """The cost from the first table to the last commit is linear in the partitions."""
     assert everything(100) < 11 * everything(10)
 
 
 def test_many_partitions_are_opened_in_portions() -> None:
-    """So that a turn stays short; and so again when their stream has failed."""
+    """Partitions open in batches to keep turns short, also after a stream failure."""
     bench = Harness()
     bench.services_up("src", "k")
     table(bench, MANY)

@@ -1,4 +1,4 @@
-"""Hundreds of pipelines in a process that is full: a record costs the same as with a few."""
+"""In a process at its memory limit, a record's cost does not grow with the pipelines."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ HERE = {"src": "me", "k": "me"}
 
 
 def full(pipelines: int) -> tuple[Harness, list[CallService]]:
-    """Sources and sinks of so many pipelines, and a call of each that is not answered yet.
+    """Return a full engine with many pipelines, and one pending call for each.
 
-    Together they want more than the process has room for, and what some of them leave behind when
-    they are taken away is too little for the others.
+    Together they need more room than the process has, and removing some of them frees too little
+    for the others.
     """
     bench = Harness(linger_ms=0, records_max=500 * pipelines, retained_bytes_max=10**10)
     bench.services_up("src", "k")
@@ -44,7 +44,7 @@ def full(pipelines: int) -> tuple[Harness, list[CallService]]:
 
 
 def test_a_record_costs_the_same_however_many_pipelines_wait_for_room() -> None:
-    """What has ended makes room for one of them, and the others are not asked in vain."""
+    """Freed room wakes one waiting pipeline, without polling the others."""
     taken = []
     for pipelines in (20, 200):
         bench, calls = full(pipelines)
@@ -54,7 +54,7 @@ def test_a_record_costs_the_same_however_many_pipelines_wait_for_room() -> None:
 
 
 def test_ten_times_the_pipelines_take_ten_times_as_long_to_start() -> None:
-    """Nothing is looked through for each of them."""
+    """Starting a pipeline does not scan the other pipelines."""
     taken = []
     for pipelines in (25, 250):
         bench, _ = full(pipelines)

@@ -1,6 +1,6 @@
-"""Many producers of one instance: what a frame costs depends on its own lane alone.
+"""The cost of a frame does not depend on the number of producers.
 
-Work is counted in steps of the interpreter, which are the same on every machine.
+Work is counted in interpreter steps, which are the same on every machine.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from sidecar_harness.harness import Harness, frame_of
 
 FEW, MANY = 10, 1_000
 ROOMY, NARROW = 10**8, 500
-"""Records that the stage may hold: every lane has its full window, or few have more than one."""
+"""Stage limits at which every lane has a full window, or few lanes have more than a record."""
 
 
 def consumer(producers: int, **options: int) -> Harness:
-    """A sink with so many lanes, each on a link of its own."""
+    """Return a sink with `producers` lanes, each on its own link."""
     bench = Harness(linger_ms=0, **options)
     bench.services_up("k")
     bench.table("src>k", {"src": "up", "k": "me"})
@@ -31,7 +31,7 @@ def consumer(producers: int, **options: int) -> Harness:
 
 
 def carry(bench: Harness, sequence: int, link: str = "in-0") -> None:
-    """A frame comes, is written, and its producer hears of it."""
+    """Deliver a frame, write it, and check that it is acknowledged."""
     bench.frame(sequence, "a", offsets=(sequence,), link=link)
     bench.do(CallFinished(bench.one(CallService).call_id))
     assert bench.said(link).done == [Done(1, sequence)]
@@ -48,7 +48,7 @@ def test_a_frame_costs_the_same_however_many_producers_there_are(stage_records_m
 
 
 def test_room_that_a_producer_leaves_goes_to_those_that_were_refused() -> None:
-    """They need not send anything to hear of it."""
+    """Credit that a producer frees goes to waiting lanes, without a request from them."""
     bench = consumer(3, stage_records_max=8, records_max=10**6, frame_records=4)
     for gone, heir, limit in (("in-0", "in-1", 7), ("in-1", "in-2", 8)):
         bench.hear(gone, LaneMessage(ends=[End(1, 0, "it is gone")]))
@@ -56,7 +56,7 @@ def test_room_that_a_producer_leaves_goes_to_those_that_were_refused() -> None:
 
 
 def test_lanes_of_one_link_are_told_of_their_ends_in_one_message() -> None:
-    """A word that can wait leaves with the next one that cannot."""
+    """A deferrable acknowledgement is sent with the next urgent one on the same link."""
     bench = Harness(linger_ms=0, first_call_records=100)
     bench.services_up("k", concurrency=4)
     bench.table("src>k", {"src": "up", "k": "me"})

@@ -1,4 +1,4 @@
-"""Records that end before others of their frame."""
+"""Records that are acknowledged before others of their frame."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ ORIGIN = Origin("p", "numbers", "0")
 
 
 def index(offsets: Sequence[int], path: int = 7, origin: Origin = ORIGIN) -> RecordIndex:
-    """The index of records with these offsets."""
+    """Return the index of records with these offsets."""
     return RecordIndex(
         len(offsets), (origin,), b"", write_u64(offsets), write_u64([path]) * len(offsets)
     )
@@ -24,7 +24,7 @@ def index(offsets: Sequence[int], path: int = 7, origin: Origin = ORIGIN) -> Rec
 
 @pytest.mark.parametrize("seed", range(50))
 def test_runs_are_told_like_single_records(seed: int) -> None:
-    """Whether neighbours end together, in whatever order, or one of them apart from the others."""
+    """Tracking by runs matches tracking single records, in any order of acknowledgement."""
     chance = random.Random(seed)
     frame = index(range(100, 140))
     ended, expected = AckedRecords(), set()
@@ -46,7 +46,7 @@ def test_runs_are_told_like_single_records(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(50))
 def test_frames_of_several_partitions_with_gaps_are_told_by_runs(seed: int) -> None:
-    """As those are that were merged, and of which a transform has filtered some records."""
+    """Tracking by runs is exact for merged frames from which records were filtered."""
     chance = random.Random(seed)
     origins = tuple(ORIGIN._replace(partition=name) for name in "abc")
     records = [

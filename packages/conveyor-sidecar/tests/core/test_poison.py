@@ -1,4 +1,4 @@
-"""Records that kill their services: found, quarantined, set aside; nobody else with them."""
+"""Poison records are identified and quarantined, without affecting other records."""
 
 from collections.abc import Callable
 
@@ -27,7 +27,7 @@ PATIENT = RetryPolicy(attempts=5, backoff_ms=10, jitter=0)
 
 
 def sink(concurrency: int = 1, **options: object) -> Harness:
-    """A sink whose producer is another sidecar."""
+    """Return a sink whose producer is another sidecar."""
     bench = Harness()
     bench.services_up("k", concurrency=concurrency)
     bench.concurrency = concurrency
@@ -37,7 +37,7 @@ def sink(concurrency: int = 1, **options: object) -> Harness:
 
 
 class Tale:
-    """What became of everything, when the service dies as `kills` says of what it has in hand."""
+    """The outcome of a run in which the service crashes whenever `kills` matches its records."""
 
     def __init__(self, bench: Harness, kills: Callable[[bytes], bool]) -> None:
         self.written = b""
@@ -65,7 +65,7 @@ class Tale:
 
 
 def test_the_killer_is_found_and_made_known() -> None:
-    """Of many records in several calls at a time exactly the killer is poison."""
+    """Among many records in concurrent calls, only the poison record is quarantined."""
     bench = sink(concurrency=3)
     bench.frame(1, *"abcdefghij")
     hand = bench.got(CallService)
@@ -82,7 +82,7 @@ def test_the_killer_is_found_and_made_known() -> None:
 
 @pytest.mark.parametrize("restarts", [1, 2, 3])
 def test_a_service_that_restarts_accuses_nobody(restarts: int) -> None:
-    """Restarts hit whatever is in hand; everything is written in the end."""
+    """Unrelated restarts quarantine no record, and everything is eventually written."""
     bench = sink(concurrency=2)
     bench.frame(1, *"abcdef")
     left = [restarts]
@@ -97,7 +97,7 @@ def test_a_service_that_restarts_accuses_nobody(restarts: int) -> None:
 
 
 def test_a_broken_service_convicts_nobody() -> None:
-    """It dies whatever it is given: dead letters after the last attempt, nothing to remember."""
+    """If a service crashes on everything, records are dead-lettered but not quarantined."""
     bench = sink()
     bench.frame(1, *"ab")
     tale = Tale(bench, lambda body: True)
@@ -107,7 +107,7 @@ def test_a_broken_service_convicts_nobody() -> None:
 
 
 def test_a_known_killer_never_reaches_the_service() -> None:
-    """The others in its frame do; a redriven one does, too, since somebody wants it tried."""
+    """A quarantined record is skipped unless redriven, and the rest of its frame is delivered."""
     bench = sink(quarantine=Quarantine.of([(fingerprint(b"g"), 1)]))
     bench.frame(1, *"fgh")
     (letter,) = bench.got(StoreDeadLetter)
@@ -122,7 +122,7 @@ def test_a_known_killer_never_reaches_the_service() -> None:
 
 
 def test_suspects_have_the_process_for_themselves() -> None:
-    """Whichever stage calls: two services of one process share its fate, so they share the wait."""
+    """A suspect runs alone in its process, so other services of that process wait too."""
     bench = Harness()
     for stage in "ab":
         bench.do(ServiceUp(f"me/{stage}", 2, process="one"))
@@ -147,7 +147,7 @@ def test_suspects_have_the_process_for_themselves() -> None:
 
 
 def test_a_death_counts_once_whatever_else_finds_the_connection_dead() -> None:
-    """A harmless record called on it again and again is no suspect, and loses no attempt."""
+    """Calls on an already dead connection make no record a suspect, and use no attempt."""
     bench = sink(concurrency=2)
     hand: list[CallService] = []
 
@@ -176,7 +176,7 @@ def test_a_death_counts_once_whatever_else_finds_the_connection_dead() -> None:
 
 
 def test_others_are_tried_before_a_record_that_the_service_may_have_died_of() -> None:
-    """Else the killer comes first after each restart, and nobody answers for the service."""
+    """Other records go before a suspect after a restart, to show that the service works."""
     bench = sink()
     bench.frame(1, "killer")
     call = bench.one(CallService)
@@ -194,7 +194,7 @@ def test_others_are_tried_before_a_record_that_the_service_may_have_died_of() ->
 
 
 def test_an_answer_shows_that_the_process_lives_again() -> None:
-    """Even if nobody has said that its service is up."""
+    """A response shows that the process has restarted, even without a `ServiceUp`."""
     process = Process(lambda part: None)
     process.began(1, suspicious=False)
     known = process.died(1, None)
@@ -209,7 +209,7 @@ def test_an_answer_shows_that_the_process_lives_again() -> None:
 
 
 def test_a_process_that_is_up_again_before_its_calls_are_reported_died_once() -> None:
-    """Its connections are mended as soon as they break; each call tells of the end in its turn."""
+    """A crash counts once, even if the process is back before its calls have failed."""
     process = Process(lambda part: None)
     process.began(1, suspicious=False)
     process.lives()
@@ -221,11 +221,11 @@ def test_a_process_that_is_up_again_before_its_calls_are_reported_died_once() ->
 
 class _Part:
     def settle(self) -> None:
-        """Nothing."""
+        """Do nothing."""
 
 
 def test_who_waits_for_a_trial_does_not_wait_for_ever() -> None:
-    """And keeps nobody waiting when it has nothing to try any more."""
+    """A suspect is eventually admitted, and stops blocking others if it is withdrawn."""
     woken: list[object] = []
     process = Process(woken.append)
     suspect, other = _Part(), _Part()
@@ -246,7 +246,7 @@ def test_who_waits_for_a_trial_does_not_wait_for_ever() -> None:
 
 
 def test_a_death_in_company_is_held_against_nobody_alone() -> None:
-    """Two calls were in hand: either may have done it, or neither."""
+    """A crash with two calls in flight is attributed to neither."""
     process = Process(lambda part: None)
     process.began(1, suspicious=False)
     process.began(2, suspicious=False)
@@ -257,7 +257,7 @@ def test_a_death_in_company_is_held_against_nobody_alone() -> None:
 
 
 def test_a_suspect_that_waited_for_its_turn_is_tried_apart_too() -> None:
-    """Its key was taken when the others were tried; it does not join what began meanwhile."""
+    """A suspect that was blocked by its key still runs alone."""
     bench = Harness()
     bench.services_up("k", concurrency=2)
     bench.table("src>k", {"src": "up", "k": "me"}, edge={"order": Order.KEY}, retry=PATIENT)
@@ -279,7 +279,7 @@ def test_a_suspect_that_waited_for_its_turn_is_tried_apart_too() -> None:
 
 
 def test_a_death_after_a_call_that_was_given_up_accuses_nobody() -> None:
-    """The process may have had that one in hand still; the next death counts again."""
+    """A crash after a cancelled call is not attributed, because that call may have caused it."""
     process = Process(lambda part: None)
     process.began(1, suspicious=False)
     process.let_go(1)
@@ -292,7 +292,7 @@ def test_a_death_after_a_call_that_was_given_up_accuses_nobody() -> None:
 
 
 def test_whose_suspect_is_gone_wakes_those_who_waited_for_it() -> None:
-    """Nobody waited for the suspect any more, so an ordinary call begins in its place."""
+    """If a stage starts an ordinary call instead of its suspect, waiting stages are woken."""
     woken: list[object] = []
     process = Process(woken.append)
     one, other = _Part(), _Part()
@@ -304,7 +304,7 @@ def test_whose_suspect_is_gone_wakes_those_who_waited_for_it() -> None:
 
 
 def test_the_killer_is_found_though_its_stage_begins_anew_each_time() -> None:
-    """The routers give a stage up whose service has gone; what is suspected is not forgotten."""
+    """Suspicion survives the reassignments that follow each crash of the service."""
     bench = sink()
     written, letters = b"", []
     for term in range(1, 8):
@@ -334,7 +334,7 @@ def test_the_killer_is_found_though_its_stage_begins_anew_each_time() -> None:
 
 
 def test_a_record_whose_letter_is_stored_gets_no_second_one() -> None:
-    """Others of its frame were still open when the stage began anew, so all of it comes again."""
+    """A dead-lettered record is not stored again when its whole frame is redelivered."""
     bench = sink(quarantine=Quarantine.of([(fingerprint(b"g"), 1)]))
     bench.frame(1, *"fgh")
     bench.do(DeadLetterStored(bench.one(StoreDeadLetter).letter_id))
@@ -351,7 +351,7 @@ def test_a_record_whose_letter_is_stored_gets_no_second_one() -> None:
 
 
 def test_a_suspect_that_is_set_aside_keeps_nobody_waiting() -> None:
-    """It had the next turn, and then no call was needed for it."""
+    """A suspect that needs no call after all does not block other stages."""
     woken: list[object] = []
     process = Process(woken.append)
     one, other = _Part(), _Part()
@@ -367,7 +367,7 @@ def test_a_suspect_that_is_set_aside_keeps_nobody_waiting() -> None:
 
 @pytest.mark.parametrize("deaths", [(2, 0), (0, 2)])
 def test_an_innocent_copy_does_not_clear_the_killer(deaths: tuple[int, int]) -> None:
-    """A record that was read twice is there twice; what its copies are accused of may differ."""
+    """If two copies of a record have different crash counts, the higher one applies."""
     suspects, place = Suspects(), InstanceKey("p", "k", 0)
     for times in deaths:
         suspects.remember(place, frame_of("killer"), Suspicion(answered=1, deaths_alone=times))

@@ -1,4 +1,4 @@
-"""Fast paths against slow truths, over random histories."""
+"""Optimized code compared with simple models, over random histories."""
 
 from dataclasses import replace
 
@@ -15,7 +15,7 @@ from sidecar_harness.harness import frame_of
 
 
 class Open(PendingAck):
-    """A frame that is under way."""
+    """The pending ack of a frame in flight."""
 
     def on_end(self) -> None:
         pass
@@ -35,7 +35,7 @@ steps = st.lists(
 @settings(max_examples=150, deadline=None)
 @given(steps)
 def test_a_sink_s_memory_is_exact(history: list) -> None:
-    """Whatever the form of frames, a record is fresh exactly if it was never seen nor stable."""
+    """In any frame layout, a record is new exactly if it is neither seen nor stable."""
     seen = SeenRecords()
     known: set[tuple[str, int, int]] = set()
     stable = {"0": 0, "1": 0}
@@ -73,7 +73,7 @@ dones = st.tuples(
 @settings(max_examples=150, deadline=None)
 @given(st.integers(0, 12), st.lists(dones, max_size=6))
 def test_done_releases_what_it_names_once(frames: int, words: list) -> None:
-    """Marks and ranges in any order release each named frame once, and none that was not sent."""
+    """Acknowledgements in any order release each named frame once, and no unsent frame."""
     name = LaneName("p", 1, "a>b", InstanceKey("p", "a", 0), InstanceKey("p", "b", 0))
     lane = LaneProducer(1, name, 1, Instance("b", 0, 1, "peer", "peer:1", "s"))
     for _ in range(frames):

@@ -1,10 +1,10 @@
-"""Timers: in order, once, unless cancelled."""
+"""Timers fire in order and once, unless cancelled."""
 
 from conveyor_sidecar.core.timers import Timers
 
 
 def test_timers_run_in_order_of_time_then_of_making() -> None:
-    """What is due runs earliest first; equal times keep their order."""
+    """Due timers fire earliest first, and ties fire in order of creation."""
     timers = Timers()
     ran: list[str] = []
     for name, due in (("late", 9), ("first", 5), ("second", 5)):
@@ -15,7 +15,7 @@ def test_timers_run_in_order_of_time_then_of_making() -> None:
 
 
 def test_a_cancelled_timer_does_nothing_and_is_not_waited_for() -> None:
-    """The next deadline is that of a timer that still matters."""
+    """A cancelled timer does not fire, and does not set the next deadline."""
     timers = Timers()
     ran: list[int] = []
     first = timers.at(1, lambda: ran.append(1))
@@ -29,7 +29,7 @@ def test_a_cancelled_timer_does_nothing_and_is_not_waited_for() -> None:
 
 
 def test_a_timer_made_by_a_timer_for_now_runs_too() -> None:
-    """Nothing that is due stays behind."""
+    """A timer that is created already due fires in the same run."""
     timers = Timers()
     ran: list[str] = []
     timers.at(1, lambda: (timers.at(1, lambda: ran.append("inner")), None)[1])
@@ -38,7 +38,7 @@ def test_a_timer_made_by_a_timer_for_now_runs_too() -> None:
 
 
 def test_cancelled_timers_do_not_pile_up() -> None:
-    """A million calls with deadlines leave no million timers."""
+    """Cancelled timers are removed from the heap."""
     timers = Timers()
     for _ in range(10_000):
         timers.at(30_000, lambda: None).cancel()

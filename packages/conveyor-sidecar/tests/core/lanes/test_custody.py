@@ -10,7 +10,7 @@ from sidecar_harness.harness import frame_of
 
 
 class Ended(PendingAck):
-    """Counts its ends."""
+    """A pending ack that counts how often it completes."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -21,7 +21,7 @@ class Ended(PendingAck):
 
 
 def test_a_holding_ends_with_its_last_piece() -> None:
-    """DONE means that everything derived has ended, not the first of it."""
+    """A pending ack completes only when all derived frames are released."""
     ack = Ended()
     tracked = TrackedFrame(frame_of("a", "b"), (ack,))
     branches = [tracked.fork(tracked.frame), tracked.fork(tracked.frame)]
@@ -34,7 +34,7 @@ def test_a_holding_ends_with_its_last_piece() -> None:
 
 
 def test_merged_pieces_keep_every_holding_open() -> None:
-    """A merged tracked frame ends all that it came from, and none of it before."""
+    """Releasing a merged frame completes all its pending acks, and none completes earlier."""
     one, other = Ended(), Ended()
     merged = merge_tracked(
         [TrackedFrame(frame_of("a"), (one,)), TrackedFrame(frame_of("b"), (other,))]
@@ -47,7 +47,7 @@ def test_merged_pieces_keep_every_holding_open() -> None:
 
 
 def test_split_pieces_take_over_the_hold() -> None:
-    """Splitting neither ends nor leaks a pending ack."""
+    """Splitting a frame neither completes nor leaks its pending ack."""
     ack = Ended()
     tracked = TrackedFrame(frame_of("a", "b", "c"), (ack,))
     parts = split_tracked(tracked, tracked.frame.split(1, 100), attempt=2, refusals=0)
@@ -59,7 +59,7 @@ def test_split_pieces_take_over_the_hold() -> None:
 
 
 def test_a_holding_waits_for_the_one_that_came_first() -> None:
-    """A repeated record ends no earlier than its first delivery."""
+    """A duplicate is acknowledged no earlier than its first delivery."""
     first, again = Ended(), Ended()
     again.wait_for(first)
     again.release()
@@ -69,7 +69,7 @@ def test_a_holding_waits_for_the_one_that_came_first() -> None:
 
 
 def test_a_piece_is_abandoned_only_altogether() -> None:
-    """One waiting upstream is enough to carry a merged tracked frame on."""
+    """A merged frame is abandoned only when all its pending acks are."""
     one, other = Ended(), Ended()
     merged = merge_tracked(
         [TrackedFrame(frame_of("a"), (one,)), TrackedFrame(frame_of("b"), (other,))]
@@ -81,7 +81,7 @@ def test_a_piece_is_abandoned_only_altogether() -> None:
 
 
 def test_parts_that_meet_again_hold_their_frame_once() -> None:
-    """Cut and merged over and over, a tracked frame does not grow."""
+    """Repeated splitting and merging does not accumulate references to a pending ack."""
     ack = Ended()
     tracked = TrackedFrame(frame_of("a", "b"), (ack,))
     for _ in range(20):

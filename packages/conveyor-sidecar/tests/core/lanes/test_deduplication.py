@@ -1,4 +1,4 @@
-"""What a sink has seen: exact, bounded by the stable mark, aware of owners."""
+"""A sink's deduplication is exact, bounded by the stable mark, and aware of terms."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -14,14 +14,14 @@ from sidecar_harness.harness import frame_of
 
 @pytest.fixture(autouse=True, scope="module", params=["compiled", "plain Python"])
 def _loops(request: pytest.FixtureRequest) -> Iterator[None]:
-    """With compiled loops over records, where they are, and without."""
+    """Run each test with the compiled loops, if available, and in plain Python."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(native, "COMPILED", native.COMPILED and request.param == "compiled")
         yield
 
 
 class Open(PendingAck):
-    """A frame that is under way."""
+    """The pending ack of a frame in flight."""
 
     def on_end(self) -> None:
         pass
@@ -34,14 +34,14 @@ def at(*offsets: int, path: int = 0, partition: str = "0", term: int = 1) -> Fra
 
 
 def test_new_records_are_fresh_altogether() -> None:
-    """The usual frame costs no selection."""
+    """A frame with only new records needs no selection."""
     sighting = SeenRecords().see(at(1, 2, 3), Open())
     assert sighting.fresh is None
     assert not sighting.waits_on
 
 
 def test_a_record_that_is_open_elsewhere_is_waited_for() -> None:
-    """R4: seen and not ended means wait, neither write again nor call it ended."""
+    """R4: a duplicate of a record in flight is neither written nor acknowledged, but waits."""
     seen = SeenRecords()
     first = Open()
     seen.see(at(1, 2), first)
@@ -52,7 +52,7 @@ def test_a_record_that_is_open_elsewhere_is_waited_for() -> None:
 
 
 def test_gaps_and_late_records_are_remembered_exactly() -> None:
-    """Whatever arrives in whatever order: what was seen is a duplicate, its neighbours are new."""
+    """Deduplication is exact for offsets that arrive with gaps and out of order."""
     seen = SeenRecords()
     for offsets in ((10, 11, 14), (3, 2), (12,), (5, 13)):
         assert seen.see(at(*offsets), Open()).fresh is None
@@ -62,16 +62,17 @@ def test_gaps_and_late_records_are_remembered_exactly() -> None:
     assert len(everything.waits_on) == 4
     seen.raise_stable(at(0).origins[0], 12)
     assert len(seen) == 4
-    assert seen.see(at(20, 2**60, 2**63), Open()).fresh is None  # positions in a large file
+    # Offsets may be positions in a large file.
+    assert seen.see(at(20, 2**60, 2**63), Open()).fresh is None
 
 
 def test_a_frame_without_records_brings_nothing() -> None:
-    """A peer may send one."""
+    """An empty frame, which a peer may send, is accepted."""
     assert SeenRecords().see(replace(at(1), body=b"").select([]), Open()).fresh is None
 
 
 def test_a_record_that_has_ended_is_ended_again() -> None:
-    """R5: what was written is not written again."""
+    """R5: a record that was written is not written again."""
     seen = SeenRecords()
     first = Open()
     seen.see(at(1, 2), first)
@@ -82,14 +83,14 @@ def test_a_record_that_has_ended_is_ended_again() -> None:
 
 
 def test_a_late_record_below_a_higher_one_is_new() -> None:
-    """Highest seen would lose it."""
+    """A late record is new, although a high-water mark would treat it as a duplicate."""
     seen = SeenRecords()
     seen.see(at(10, 11), Open())
     assert seen.see(at(5), Open()).fresh is None
 
 
 def test_paths_tell_outputs_of_one_record_apart() -> None:
-    """Two outputs of one source record are two records."""
+    """Two outputs of one source record are distinct records."""
     seen = SeenRecords()
     seen.see(at(1, path=7), Open())
     assert seen.see(at(1, path=8), Open()).fresh is None
@@ -97,7 +98,7 @@ def test_paths_tell_outputs_of_one_record_apart() -> None:
 
 
 def test_mixed_frames_are_looked_at_record_by_record() -> None:
-    """A frame merged from two partitions and paths meets what uniform frames left."""
+    """Duplicates are found in a frame that mixes partitions and paths."""
     seen = SeenRecords()
     seen.see(at(1, path=7), Open())
     seen.see(at(2, partition="1"), Open())
@@ -106,21 +107,21 @@ def test_mixed_frames_are_looked_at_record_by_record() -> None:
 
 
 def test_a_frame_that_brings_a_record_twice_writes_it_once() -> None:
-    """A repetition inside one frame does not wait for itself."""
+    """A duplicate within one frame is dropped, and does not wait for its own frame."""
     sighting = SeenRecords().see(at(4, 4), Open())
     assert sighting.fresh == [0]
     assert not sighting.waits_on
 
 
 def test_below_the_stable_mark_everything_has_ended() -> None:
-    """The mark stands for all that was forgotten."""
+    """Records below the stable mark count as acknowledged."""
     seen = SeenRecords()
     seen.raise_stable(at(0).origins[0], 10)
     assert seen.see(at(9, 10), Open()).fresh == [1]
 
 
 def test_memory_is_bounded_by_the_stable_mark() -> None:
-    """What is stable is forgotten: a long stream does not grow the memory."""
+    """Stable records are forgotten, so memory does not grow with the stream."""
     seen = SeenRecords()
     for start in range(0, 100_000, 500):
         ack = Open()
@@ -131,7 +132,7 @@ def test_memory_is_bounded_by_the_stable_mark() -> None:
 
 
 def test_what_is_forgotten_ends_below_the_mark() -> None:
-    """The record at the mark itself is remembered, however much is forgotten before it."""
+    """Only records below the stable mark are forgotten, not the one at the mark."""
     seen = SeenRecords()
     seen.see(at(*range(2_000)), Open())
     seen.raise_stable(at(0).origins[0], 1_500)
@@ -140,7 +141,9 @@ def test_what_is_forgotten_ends_below_the_mark() -> None:
 
 
 def test_a_newer_owner_supersedes_the_older_one() -> None:
-    """Records of a replaced owner end unwritten: the newer one reads them again."""
+    """Records of a replaced owner are acknowledged unwritten, because the new owner rereads
+    them.
+    """
     seen = SeenRecords()
     seen.see(at(1, term=3), Open())
     seen.see(at(1, term=5), Open())
@@ -152,7 +155,7 @@ def test_a_newer_owner_supersedes_the_older_one() -> None:
 
 
 def test_only_so_many_replays_are_remembered() -> None:
-    """Each redrive is one; they never come to an end by themselves, unlike a source's owners."""
+    """Only the latest redrives are remembered, because no new term ever supersedes them."""
     seen = SeenRecords()
     seen.see(at(1), Open())
     for replay_id in range(1, REPLAYS_MAX + 2):
@@ -164,7 +167,7 @@ def test_only_so_many_replays_are_remembered() -> None:
 
 
 def test_a_frame_of_several_partitions_of_which_one_was_seen() -> None:
-    """Those before it are remembered as runs, and are new like those behind it."""
+    """In a merged frame with one duplicate, the records before and after it are new."""
     seen, first = SeenRecords(), Open()
     seen.see(at(12, partition="b"), first)
     merged = merge_frames([at(*range(10, 20), partition=name) for name in "abc"])

@@ -1,4 +1,4 @@
-"""The two halves of a lane, and R4 on them."""
+"""The producer and consumer halves of a lane, including invariant R4."""
 
 import pytest
 
@@ -18,7 +18,7 @@ FRAME = frame_of("a", "b", "c", "d", "e").on_lane(1, 1, 3)
 
 
 class Owner:
-    """Hears of ends."""
+    """A lane owner that records the completed frames."""
 
     def __init__(self) -> None:
         self.ended: list[int] = []
@@ -46,7 +46,7 @@ def producer(frames: int) -> LaneProducer:
 
 
 def test_sequences_have_no_gaps_and_every_frame_is_kept() -> None:
-    """Retention: a frame that was sent is there until DONE."""
+    """Frames are numbered consecutively, and retained until acknowledged."""
     lane = producer(3)
     assert list(lane.retained) == [1, 2, 3]
     assert [tracked.frame.sequence for tracked in lane.retained.values()] == [1, 2, 3]
@@ -54,7 +54,7 @@ def test_sequences_have_no_gaps_and_every_frame_is_kept() -> None:
 
 
 def test_done_by_mark_and_ranges_releases_exactly_these() -> None:
-    """DONE is cumulative and selective, and repeating it changes nothing."""
+    """An acknowledgement is cumulative, selective and idempotent."""
     lane = producer(9)
     done = Done(9, 2, [(4, 5), (8, 8)])
     assert [tracked.frame.sequence for tracked in lane.take_done(done)] == [1, 2, 4, 5, 8]
@@ -66,14 +66,14 @@ def test_done_by_mark_and_ranges_releases_exactly_these() -> None:
 
 @pytest.mark.parametrize("done", [Done(9, 4), Done(9, 0, [(1, 4)]), Done(9, 0, [(1, 2**63)])])
 def test_what_was_never_sent_cannot_be_done(done: Done) -> None:
-    """A consumer that lost its mind does not make its producer forget anything."""
+    """An acknowledgement of unsent frames is ignored entirely."""
     lane = producer(3)
     assert lane.take_done(done) == []
     assert len(lane.retained) == 3
 
 
 def test_a_resume_sends_what_the_consumer_does_not_hold() -> None:
-    """What it holds is not sent again; what it asks for must be kept."""
+    """A resume sends only the frames that the consumer lacks."""
     lane = producer(4)
     resent = lane.to_resend(3)
     assert resent is not None
@@ -82,7 +82,7 @@ def test_a_resume_sends_what_the_consumer_does_not_hold() -> None:
 
 
 def test_a_consumer_without_memory_is_recognised() -> None:
-    """It wants a frame that was done before, or one that was never sent."""
+    """A lane cannot resume at a frame that was already acknowledged or never sent."""
     lane = producer(4)
     lane.take_done(Done(9, 0, [(2, 2)]))
     assert lane.to_resend(1) is None
@@ -90,7 +90,7 @@ def test_a_consumer_without_memory_is_recognised() -> None:
 
 
 def test_an_older_grant_takes_nothing_back() -> None:
-    """Limits are absolute; a late grant is harmless."""
+    """Credit limits are absolute, so a late grant is harmless."""
     lane = producer(0)
     lane.grant(LaneCredit(9, 50, 5_000))
     assert lane.records_limit == 100
@@ -98,7 +98,7 @@ def test_an_older_grant_takes_nothing_back() -> None:
 
 
 def test_a_repeated_open_frame_is_ignored() -> None:
-    """R4: the same frame while it is open is neither processed nor counted again."""
+    """R4: a duplicate of an open frame is neither processed nor counted again."""
     lane, _ = consumer()
     assert lane.accept(FRAME) is not None
     assert lane.accept(FRAME) is None
@@ -107,7 +107,7 @@ def test_a_repeated_open_frame_is_ignored() -> None:
 
 
 def test_a_repeated_ended_frame_is_done_again() -> None:
-    """R4: its producer did not hear that it has ended."""
+    """R4: a duplicate of a completed frame is acknowledged again."""
     lane, _ = consumer()
     receipt = lane.accept(FRAME)
     assert receipt is not None
@@ -118,7 +118,7 @@ def test_a_repeated_ended_frame_is_done_again() -> None:
 
 
 def test_done_says_low_mark_and_ranges() -> None:
-    """Frames end in any order; the mark moves when a gap closes."""
+    """Frames complete in any order, and the low mark advances when a gap closes."""
     lane, owner = consumer()
     receipts = [lane.accept(frame_of("r").on_lane(1, n, 3)) for n in range(1, 7)]
     for number in (1, 2, 4):
@@ -134,7 +134,7 @@ def test_done_says_low_mark_and_ranges() -> None:
 
 
 def test_a_resume_skips_what_the_producer_gave_up() -> None:
-    """Frames that went elsewhere leave no gap, and are no longer waited for."""
+    """Frames that the producer rerouted leave no gap, and are no longer awaited."""
     lane, _ = consumer()
     kept = lane.accept(FRAME)
     assert lane.resume(4) == [kept]
@@ -146,7 +146,7 @@ def test_a_resume_skips_what_the_producer_gave_up() -> None:
 
 
 def test_what_has_ended_of_an_open_frame_is_told_by_its_places() -> None:
-    """Once, and again when the lane resumes; nothing more when the frame has ended."""
+    """Partial acknowledgements are sent once, repeated on resume, and end with the frame."""
     lane, _ = consumer()
     receipt = lane.accept(FRAME)
     assert receipt is not None
@@ -162,7 +162,7 @@ def test_what_has_ended_of_an_open_frame_is_told_by_its_places() -> None:
 
 
 def test_parts_of_frames_are_remembered_as_long_as_the_frames() -> None:
-    """Places that a frame does not have are not believed."""
+    """A partial acknowledgement is kept as long as its frame, and ignored if out of range."""
     lane = producer(3)
     lane.take_done(
         Done(

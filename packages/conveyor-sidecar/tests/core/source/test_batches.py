@@ -1,4 +1,4 @@
-"""Batches of a source: numbered in their order, or refused with the reason."""
+"""A source's batches are numbered in order, or rejected with a reason."""
 
 import pytest
 
@@ -19,13 +19,13 @@ def batch(*names: str, **fields: object) -> SourceBatchRead:
 
 
 def test_ordinals_follow_those_given_before() -> None:
-    """Numbers are dense and in reading order."""
+    """Ordinals are consecutive and in reading order."""
     made = number_batch(batch("a", "b"), ORIGIN, 10, stable=False)
     assert (list(made.frame.offsets), made.end) == ([10, 11], 12)
 
 
 def test_named_records_take_their_place_in_the_order() -> None:
-    """Two before the first record, one between, one at the end."""
+    """Oversize records get ordinals wherever they are in the batch."""
     named = (Oversize(0, 9), Oversize(0, 9), Oversize(1, 9), Oversize(2, 9))
     made = number_batch(batch("a", "b", oversize=named), ORIGIN, 5, stable=False)
     assert list(made.frame.offsets) == [7, 9]
@@ -39,7 +39,7 @@ def test_named_records_take_their_place_in_the_order() -> None:
 
 
 def test_a_record_without_a_form_has_its_source_s_reason() -> None:
-    """And its number, by which it is found."""
+    """A record that cannot be encoded keeps its ordinal and the source's reason."""
     unfit = Oversize(1, 0, reason="t: nan is not a JSON value", detail="{'t': nan}")
     made = number_batch(batch("a", "b", oversize=(unfit,)), ORIGIN, 5, stable=False)
     ((named, failure),) = made.named
@@ -48,7 +48,7 @@ def test_a_record_without_a_form_has_its_source_s_reason() -> None:
 
 
 def test_stable_offsets_are_the_source_s_own() -> None:
-    """Gaps are fine; the end is after the last, named or not."""
+    """Stable offsets may have gaps, and a batch ends after its last record, even if oversize."""
     event = batch(
         "a", "b", offsets=write_u64([20, 30]), oversize=(Oversize(2, 9),), oversize_offsets=(31,)
     )
@@ -73,6 +73,6 @@ def test_stable_offsets_are_the_source_s_own() -> None:
 def test_a_batch_that_breaks_the_contract_is_refused(
     fields: dict[str, object], stable: bool, text: str
 ) -> None:
-    """Nothing of it is used, and the text says what was wrong."""
+    """An invalid batch is rejected entirely, with a message that says why."""
     with pytest.raises(BatchRejected, match=text):
         number_batch(batch("a", "b", **fields), ORIGIN, 5, stable=stable)

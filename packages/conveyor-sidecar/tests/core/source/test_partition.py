@@ -1,4 +1,4 @@
-"""A partition's low mark, its commits, and its identities."""
+"""A partition's low mark, commits and record IDs."""
 
 import pytest
 
@@ -17,7 +17,7 @@ def three(of: Partition) -> list[Reading]:
 
 
 def test_the_low_mark_moves_over_gap_free_runs_only() -> None:
-    """R2: a position is never ahead of the first record that has not ended."""
+    """R2: the position never passes the first unacknowledged record."""
     source = partition()
     first, second, third = three(source)
     second.release()
@@ -32,7 +32,7 @@ def test_the_low_mark_moves_over_gap_free_runs_only() -> None:
 
 
 def test_the_end_is_committed_after_the_last_record() -> None:
-    """Finished means that everything in it has ended."""
+    """A partition is finished only when all its records are acknowledged."""
     source = partition()
     readings = three(source)
     source.read_to_end()
@@ -43,7 +43,7 @@ def test_the_end_is_committed_after_the_last_record() -> None:
 
 
 def test_an_empty_partition_commits_its_end() -> None:
-    """A bounded partition without records is completed, too."""
+    """An empty bounded partition is committed as finished."""
     source = partition()
     source.read_to_end()
     assert source.due
@@ -51,13 +51,13 @@ def test_an_empty_partition_commits_its_end() -> None:
 
 
 def test_identity_has_the_term_unless_offsets_are_stable() -> None:
-    """With stable offsets identity survives a take-over."""
+    """With stable offsets, record IDs do not change when the partition moves."""
     assert partition().origin.term == 7
     assert partition(stable=True).origin.term == 0
 
 
 def test_a_dropped_partition_commits_nothing() -> None:
-    """A fenced owner stops, whatever still ends."""
+    """A fenced owner commits nothing, even if more records are acknowledged."""
     source = partition()
     readings = three(source)
     assert source.drop() == 15
@@ -68,12 +68,12 @@ def test_a_dropped_partition_commits_nothing() -> None:
 
 @pytest.mark.parametrize(("stable", "ordinal"), [(False, 90), (True, 60)])
 def test_the_same_term_goes_on_where_this_process_left_off(stable: bool, ordinal: int) -> None:
-    """Ordinals are never given twice under a term; stable offsets name the same records again."""
+    """Ordinals are never reused within a term, while stable offsets identify the same records."""
     left = ResumePoint(7, next_ordinal=90, low_ordinal=60, low_position=b"low")
     again = left.resume(ASSIGNED, stable)
     assert (again.next_ordinal, again.resume) == (ordinal, b"low")
 
 
 def test_another_term_begins_at_the_committed_position() -> None:
-    """A newer assignment owes nothing to what this process remembers."""
+    """A new term ignores the resume point that this process remembers."""
     assert ResumePoint(6, 90, 60, b"low").resume(ASSIGNED, False) == ASSIGNED

@@ -1,4 +1,4 @@
-"""A service's answer is checked before anything of it is used, and the text says what is wrong."""
+"""A service's response is validated before use, with a message that says what is wrong."""
 
 from collections.abc import Sequence
 
@@ -28,7 +28,7 @@ def made(parents: Sequence[int], count: int | None = None, routes: Sequence[str]
     ],
 )
 def test_failures_are_of_records_of_the_call_and_once(failures: list[Failure], text: str) -> None:
-    """A failure of nobody, or twice of somebody, makes the answer worthless."""
+    """A response is invalid if it fails a record twice, or one that is not in the call."""
     problem = failures_problem(3, failures)
     assert problem == "" if not text else text in problem
 
@@ -55,6 +55,6 @@ def test_failures_are_of_records_of_the_call_and_once(failures: list[Failure], t
 def test_outputs_have_parents_in_the_call_and_routes_that_exist(
     outputs: Outputs | None, failures: list[Failure], text: str
 ) -> None:
-    """Wrong counts, wrong parents and unknown routes are told, each in its words."""
+    """Wrong counts, wrong parents and unknown routes each have their own message."""
     problem = outputs_problem(3, outputs, failures, {"sink"})
     assert problem == "" if not text else text in problem

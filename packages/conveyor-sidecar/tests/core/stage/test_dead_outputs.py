@@ -1,4 +1,4 @@
-"""An output that a transform routes to its dead letters is stored, and the others travel on."""
+"""An output routed to the dead letters is stored, and the others continue downstream."""
 
 from conveyor_sdk.carrier.columns import write_u64
 from conveyor_sdk.carrier.dead_letter_routes import dead_letter_route

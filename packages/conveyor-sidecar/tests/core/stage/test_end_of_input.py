@@ -1,4 +1,4 @@
-"""The engine alone on a bench: a stage is asked for what it has left, until nothing comes."""
+"""At the end of input, the engine asks a stage to flush until it emits nothing."""
 
 from dataclasses import replace
 from random import Random
@@ -37,7 +37,7 @@ NOTHING = Outputs(b"", b"", [])
 
 
 def asked(**end: object) -> Harness:
-    """A sidecar with a transform whose sources have ended; its consumer is elsewhere."""
+    """Return a sidecar with a transform whose sources have finished, and a remote consumer."""
     bench = Harness(linger_ms=0)
     bench.do(ServiceUp("me/t", 1, transactional=True))
     given = SourcePartition("t", 0, "0", **{"term": 5, **end})
@@ -46,7 +46,7 @@ def asked(**end: object) -> Harness:
 
 
 def test_it_is_asked_until_nothing_comes_and_then_the_end_is_committed() -> None:
-    """Each time after all that came before has ended; at last the service may forget it."""
+    """Each flush call waits until the earlier outputs are acknowledged; then the end commits."""
     bench = asked()
     first = bench.one(CallService)
     (record,) = closed_pb2.RecordRun.FromString(first.frame.body).records
@@ -63,21 +63,21 @@ def test_it_is_asked_until_nothing_comes_and_then_the_end_is_committed() -> None
     bench.do(PositionsCommitted(commit.request_id))
     bench.do(CallFinished(second.call_id, NOTHING))
     last = bench.one(CallService)
-    assert (list(last.frame.offsets), last.stable) == ([2], [1])  # as far as it is committed
+    assert (list(last.frame.offsets), last.stable) == ([2], [1])  # This is the committed position.
     bench.do(CallFinished(last.call_id, NOTHING))
     assert bench.one(CommitPositions).positions[0].finished
     assert not bench.got(CallService)
 
 
 def test_where_nothing_is_left_one_question_is_enough() -> None:
-    """The pipeline ends with it."""
+    """A stage with nothing to flush is called only once."""
     bench = asked()
     bench.do(CallFinished(bench.one(CallService).call_id, NOTHING))
     assert bench.one(CommitPositions).positions[0].finished
 
 
 def test_a_service_that_fails_is_asked_until_it_is_mended() -> None:
-    """A dead letter would have the first of its windows only, and the pipeline would be over."""
+    """A failed flush is retried forever, because dead-lettering it would lose the other windows."""
     bench = asked()
     for kind in (FailureKind.RETRY, FailureKind.REJECT, None) * 3:
         call = bench.one(CallService)
@@ -93,7 +93,7 @@ def test_a_service_that_fails_is_asked_until_it_is_mended() -> None:
 
 
 def test_the_next_owner_asks_the_same_again() -> None:
-    """From the committed position on, under the same identity; the last owner is refused."""
+    """A new owner repeats the flush from the committed position, and stops if it is fenced."""
     bench = asked(next_ordinal=3, from_start=False, resume=b"3", term=7)
     call = bench.one(CallService)
     assert (list(call.frame.offsets), call.frame.origins[0].term) == ([3], 0)
@@ -107,7 +107,7 @@ def test_the_next_owner_asks_the_same_again() -> None:
 
 @pytest.mark.parametrize("end", [{"finished": True}, {"draining": True}])
 def test_nobody_is_asked_without_need(end: dict[str, bool]) -> None:
-    """What comes after the end is late."""
+    """A finished or draining end causes no flush; records after a finished end are late."""
     bench = asked(**end)
     assert not bench.got(CallService)
     bench.hello("src>t")
@@ -117,7 +117,7 @@ def test_nobody_is_asked_without_need(end: dict[str, bool]) -> None:
 
 
 def test_what_is_given_out_is_open_until_it_is_committed() -> None:
-    """Who disables or deletes the pipeline meanwhile waits for it."""
+    """A flush counts as open until it is committed, so a pause or deletion waits for it."""
     bench = asked()
     call, link = bench.one(CallService), bench.link_up()
 
@@ -141,7 +141,7 @@ def test_what_is_given_out_is_open_until_it_is_committed() -> None:
 
 
 def test_an_instance_that_leaves_ends_what_it_was_asked_and_no_more() -> None:
-    """Another one asks on from there, and gets nothing that was given out here."""
+    """A leaving instance finishes its current flush call, and leaves the rest to its successor."""
     bench = asked()
     call, link = bench.one(CallService), bench.link_up()
     table = bench.engine.table
@@ -160,12 +160,12 @@ def test_an_instance_that_leaves_ends_what_it_was_asked_and_no_more() -> None:
 
 
 class Tables:
-    """What a transactional transform and such a sink hold, and the routers: they outlive crashes.
+    """The state of a transactional transform, a sink and the routers, which survives crashes.
 
     Attributes:
-        windows: What is left.
-        written: Each window that has reached the sink, by the lineage that it came with.
-        committed: Of the end: the next record, and whether it is over.
+        windows: The windows that are not yet emitted.
+        written: The windows that reached the sink, by record ID.
+        committed: The next ordinal of the end of input, and whether it is finished.
     """
 
     def __init__(self, windows: int) -> None:
@@ -176,7 +176,7 @@ class Tables:
         self._handled: set[int] = set()
 
     def handle(self, call: CallService) -> Outputs:
-        """Give out two more windows, or the same as the last time; forget what may be forgotten."""
+        """Emit two more windows or repeat the stored ones, and prune those below the mark."""
         (number,), (below,) = call.frame.offsets, call.stable
         if number not in self._handled:
             self._handled.add(number)
@@ -186,7 +186,7 @@ class Tables:
         return outputs_of(*[(name, 0) for name in self._answers.get(number, [])])
 
     def write(self, call: CallService) -> None:
-        """Write records; one that comes again is known by its lineage."""
+        """Write records, and deduplicate them by record ID."""
         lineage, starts = call.frame.lineage(), call.frame.starts()
         for place in range(call.frame.count):
             name = call.frame.body[starts[place] : starts[place + 1]].decode()
@@ -196,7 +196,7 @@ class Tables:
 
 @pytest.mark.parametrize("seed", range(60))
 def test_each_window_is_written_once_whenever_the_sidecar_dies(seed: int) -> None:
-    """Answers and commits may be lost after they have had their effect."""
+    """Each window is written once, even if responses and commits are lost after taking effect."""
     chance = Random(seed)
     count, term = chance.randrange(9), 1
     tables = Tables(count)

@@ -1,4 +1,4 @@
-"""Records that fail at one instance are tried again by another."""
+"""Records that fail on one instance are retried on another."""
 
 import itertools
 from dataclasses import replace
@@ -32,7 +32,7 @@ BROKEN = Failure(0, FailureKind.RETRY, "no database")
 
 
 def sink(*others: str, takes_nacks: bool = True) -> Harness:
-    """The first instance of a sink; the others run elsewhere."""
+    """Return the first instance of a sink, whose other instances run elsewhere."""
     bench = Harness()
     bench.services_up("k")
     runs = {"src": "up", "k": "me"} | {f"k.{n + 1}": other for n, other in enumerate(others)}
@@ -53,7 +53,7 @@ def fails(bench: Harness, *failures: Failure) -> None:
 
 
 def test_a_record_that_failed_goes_back_after_its_back_off() -> None:
-    """Its frame is done when its producer has taken it, and nobody calls with it here again."""
+    """A failed record is nacked after its backoff, and its frame completes once that is taken."""
     bench = sink("other")
     bench.frame(1, *"abc")
     fails(bench, replace(BROKEN, index=1))
@@ -71,7 +71,7 @@ def test_a_record_that_failed_goes_back_after_its_back_off() -> None:
 
 
 def test_a_record_that_comes_back_to_a_sink_is_no_repetition() -> None:
-    """The other instance was no better, or has gone: it was never written here."""
+    """A nacked record that returns to the same sink is not treated as a duplicate."""
     bench = sink("other")
     bench.frame(1, *"abc")
     fails(bench, replace(BROKEN, index=1))
@@ -86,7 +86,7 @@ def test_a_record_that_comes_back_to_a_sink_is_no_repetition() -> None:
 
 
 def test_attempts_count_wherever_they_are_made() -> None:
-    """The last one makes the dead letter."""
+    """Attempts on all instances count, and the last one dead-letters the record."""
     bench = sink("other")
     bench.frame(1, "a")
     fails(bench, BROKEN)
@@ -100,7 +100,9 @@ def test_attempts_count_wherever_they_are_made() -> None:
 
 
 def test_what_took_too_long_is_looked_for_once_more_where_it_was_begun() -> None:
-    """The service may still be at work on it; when it is late again, another one tries."""
+    """A timed-out record is retried locally once, because the service may still be processing
+    it.
+    """
     bench = sink("other")
     retry = RetryPolicy(attempts=5, backoff_ms=10, jitter=0)
     bench.table("src>k", {"src": "up", "k": "me", "k.1": "other"}, revision=2, retry=retry)
@@ -115,7 +117,7 @@ def test_what_took_too_long_is_looked_for_once_more_where_it_was_begun() -> None
 
 
 def test_nothing_goes_back_where_it_would_help_nobody() -> None:
-    """A stage with one instance, a producer of an older release, a busy service."""
+    """Nothing is nacked with a single instance, an older producer or a busy service."""
     for bench in (sink(), sink("other", takes_nacks=False)):
         bench.frame(1, "a")
         fails(bench, BROKEN)
@@ -130,7 +132,7 @@ def test_nothing_goes_back_where_it_would_help_nobody() -> None:
 
 
 def test_a_producer_that_did_not_answer_hears_it_again_on_its_next_link() -> None:
-    """Until then the records are in custody here."""
+    """An unconfirmed nack is repeated on the next link, and its records are retained until then."""
     bench = sink("other")
     bench.frame(1, "a")
     fails(bench, BROKEN)
@@ -142,7 +144,7 @@ def test_a_producer_that_did_not_answer_hears_it_again_on_its_next_link() -> Non
 
 
 def test_what_nobody_takes_back_is_tried_here() -> None:
-    """The lane has ended; another frame may wait for the record."""
+    """If the lane ends, nacked records are retried locally, since a duplicate may wait on them."""
     bench = sink("other")
     bench.frame(1, "a")
     fails(bench, BROKEN)
@@ -152,7 +154,7 @@ def test_what_nobody_takes_back_is_tried_here() -> None:
 
 
 def producing(*sidecars: str, credit: int = 8) -> tuple[Harness, dict[str, str]]:
-    """A source with a sink instance on each sidecar; return the links by sidecar."""
+    """Return a source with a sink instance on each sidecar, and the links by sidecar."""
     bench = Harness(linger_ms=0)
     bench.services_up("src")
     runs = {"src": "me"} | {f"k.{number}": name for number, name in enumerate(sidecars)}
@@ -170,7 +172,7 @@ def bodies(bench: Harness, link: str) -> bytes:
 
 
 def test_a_producer_sends_what_comes_back_to_another_instance() -> None:
-    """Once, however often it is told; and its position waits for it."""
+    """A nacked record is rerouted once, even if nacked twice, and holds back the position."""
     bench, links = producing("one", "two")
     bench.read("a", "b", position=b"2")
     (link,) = [link for link in links.values() if bodies(bench, link)]
@@ -188,7 +190,7 @@ def test_a_producer_sends_what_comes_back_to_another_instance() -> None:
 
 
 def test_a_broken_instance_of_two_gets_single_records_only() -> None:
-    """It would fail for half of the stream, since it looks idle; then it is named."""
+    """A failing instance looks idle, so it is ejected and logged instead of getting more load."""
     bench, links = producing("one", "two", credit=10**6)
     got, notes, numbers = dict.fromkeys(links, 0), [], itertools.count(1)
     for turn in range(200):
@@ -213,7 +215,7 @@ def test_a_broken_instance_of_two_gets_single_records_only() -> None:
 
 
 def test_a_service_that_died_is_waited_for_here() -> None:
-    """What a process may have died of is nothing for another one."""
+    """A record that may have crashed a service is not passed to another instance."""
     bench = sink("other")
     bench.frame(1, "a")
     call = bench.one(CallService)

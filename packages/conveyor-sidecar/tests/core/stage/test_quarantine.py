@@ -1,4 +1,4 @@
-"""A record is known again by what it says, in whatever order its bytes come."""
+"""A record's fingerprint depends on its content, not on the order of its encoded fields."""
 
 from __future__ import annotations
 
@@ -15,32 +15,33 @@ from sidecar_harness.harness import frame_of
 
 PAYLOAD, KEY = b"\x0a\x01p", b"\x12\x01k"
 HEADERS = [b"\x22\x06\x0a\x01%c\x12\x01%c" % (name, name) for name in b"abc"]
-UNKNOWN = [b"\xfa\x3f\x02xx", b"\xfa\x3f\x02yy"]  # field 1023, a map of a later release, say
+# Field 1023 stands for a map that a later release might add.
+UNKNOWN = [b"\xfa\x3f\x02xx", b"\xfa\x3f\x02yy"]
 
 
 def in_body(*fields: bytes) -> bytes:
-    """A record as one of a frame's body."""
+    """Encode a record as it appears in a frame's body."""
     record = b"".join(fields)
     return b"\x12" + bytes([len(record)]) + record
 
 
 def as_released(record: bytes) -> bytes:
-    """The digest that sidecars of the first release report: of the bytes as they came."""
+    """Return the first release's fingerprint, which hashes the bytes as received."""
     return blake2b(record, digest_size=16, person=b"conveyor-poison").digest()
 
 
 def test_the_order_of_headers_and_fields_makes_no_difference() -> None:
-    """Protobuf promises none; each process may write another one."""
+    """The fingerprint ignores field order, which protobuf does not guarantee."""
     fields = [PAYLOAD, KEY, *HEADERS, *UNKNOWN]
     found = {fingerprint(in_body(*order)) for order in itertools.permutations(fields)}
     assert len(found) == 1
-    turned = b"\x22\x06\x12\x01a\x0a\x01a"  # value before key
+    turned = b"\x22\x06\x12\x01a\x0a\x01a"  # The value precedes the key.
     assert fingerprint(in_body(PAYLOAD, KEY, turned, *HEADERS[1:], *UNKNOWN)) in found
     assert fingerprint(in_body(PAYLOAD, KEY, *HEADERS[1:], *UNKNOWN)) not in found
 
 
 def test_what_protobuf_writes_has_one_digest() -> None:
-    """Whichever header was set first."""
+    """The fingerprint does not depend on the order in which headers were set."""
     names = [f"header-{number}" for number in range(20)]
     found = set()
     for order in (names, names[::-1], names[10:] + names[:10]):
@@ -51,7 +52,7 @@ def test_what_protobuf_writes_has_one_digest() -> None:
 
 @pytest.mark.parametrize("fields", [[PAYLOAD], [PAYLOAD, KEY, HEADERS[0]], [PAYLOAD, *HEADERS]])
 def test_a_digest_that_the_first_release_reported_is_recognised(fields: list[bytes]) -> None:
-    """Where the bytes come in the same order."""
+    """A fingerprint from the first release matches if the bytes are in the same order."""
     record = in_body(*fields)
     assert as_released(record) in fingerprints(record)
     if len(fields) < 4:
@@ -60,12 +61,12 @@ def test_a_digest_that_the_first_release_reported_is_recognised(fields: list[byt
 
 @pytest.mark.parametrize("record", [b"killer", b"\x12\x03\xff\xff\xff", b"\x12\x02\x0b\x0c"])
 def test_what_is_no_record_is_known_by_its_bytes(record: bytes) -> None:
-    """A service may die of it all the same."""
+    """Malformed bytes, which can also crash a service, are fingerprinted as they are."""
     assert fingerprint(record) == as_released(record)
 
 
 def test_a_killer_is_set_aside_however_it_is_written() -> None:
-    """From the table, and from what this sidecar suspects itself."""
+    """Both the quarantine and the local suspects match any encoding of a poison record."""
     ways = [in_body(PAYLOAD, *order).decode() for order in itertools.permutations(HEADERS)]
     known = Quarantine.of([(fingerprint(ways[0].encode()), len(ways[0]))])
     suspects, place = Suspects(), InstanceKey("p", "k", 0)

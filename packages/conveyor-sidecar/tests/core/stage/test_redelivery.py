@@ -1,4 +1,4 @@
-"""Dead letters that come back: into their stage without a lane, and home when all has ended."""
+"""Redriven dead letters enter their stage directly, and are confirmed once acknowledged."""
 
 from conveyor_sidecar.core.effects import CallService, Redelivered, StoreDeadLetter
 from conveyor_sidecar.core.events import (
@@ -17,7 +17,7 @@ RUNS = {"src": "up", "t": "me", "k": "down"}
 
 
 def transform() -> tuple[Harness, str]:
-    """A transform before another sidecar's sink."""
+    """Return a transform whose sink runs on another sidecar."""
     bench = Harness(linger_ms=0)
     bench.services_up("t")
     bench.table("src>t>k", RUNS)
@@ -29,7 +29,7 @@ def again(stage: str, *names: str, number: int = 7, **fields: int) -> Redeliver:
 
 
 def test_it_ends_when_everything_made_of_it_has_ended() -> None:
-    """Received or processed is not ended."""
+    """A redrive is confirmed only when all its outputs are acknowledged."""
     bench, link = transform()
     bench.do(again("t", "a"))
     call = bench.one(CallService)
@@ -43,7 +43,7 @@ def test_it_ends_when_everything_made_of_it_has_ended() -> None:
 
 
 def test_a_dead_letter_once_more_is_an_end() -> None:
-    """When the new letter is on disk the old one may go, not before."""
+    """A redriven record that fails again is confirmed only after its new dead letter is stored."""
     bench, _ = transform()
     bench.do(again("t", "a"))
     failure = Failure(0, FailureKind.REJECT, "still no price")
@@ -55,7 +55,7 @@ def test_a_dead_letter_once_more_is_an_end() -> None:
 
 
 def test_it_has_not_ended_when_its_stage_goes_elsewhere() -> None:
-    """Whoever has the letter keeps it and sends it there."""
+    """A redrive fails if its stage is reassigned, so the holder keeps the dead letter."""
     bench, _ = transform()
     bench.do(again("t", "a"))
     bench.table("src>t>k", {**RUNS, "t": "other"}, revision=2, terms={"t": 2})
@@ -66,7 +66,7 @@ def test_it_has_not_ended_when_its_stage_goes_elsewhere() -> None:
 
 
 def test_a_sidecar_that_drains_takes_none() -> None:
-    """It would have to wait for it."""
+    """A draining sidecar rejects redrives, which would delay the drain."""
     bench, _ = transform()
     bench.do(Drain())
     bench.do(again("t", "a"))
@@ -74,7 +74,7 @@ def test_a_sidecar_that_drains_takes_none() -> None:
 
 
 def test_a_sink_knows_a_letter_that_is_sent_twice() -> None:
-    """Under one replay id it is written once, open or ended; under another it is another record."""
+    """A sink deduplicates a redriven record within one replay ID, but not across two."""
     bench = Harness()
     bench.services_up("k")
     bench.table("src>k", {"src": "up", "k": "me"})
@@ -91,7 +91,7 @@ def test_a_sink_knows_a_letter_that_is_sent_twice() -> None:
 
 
 def test_the_marks_of_old_redrives_are_forgotten() -> None:
-    """A lane begins with the marks of the latest ones alone."""
+    """A lane carries the stable marks of only the latest redrives."""
     bench, link = transform()
     for replay_id in range(1, REPLAYS_MAX + 11):
         frame = frame_of("a", replay_id=replay_id)
