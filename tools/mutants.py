@@ -26,7 +26,7 @@ from pathlib import Path
 from planted_bugs import Find, PlantedBug, hunt, read_bugs, select
 
 _BY_WIDTH = 100
-_HEAD = "| planted | found in | by | seconds |\n|---|---|---|---|"
+_HEAD = "| Mutant | Detected in | Detected by | Seconds |\n|---|---|---|---|"
 _FOUND_ROW = re.compile(r"^\| (.+?) \| (?:\d+ seeds?|a test) \| .* \| \d+ \|$")
 
 

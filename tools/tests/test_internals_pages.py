@@ -74,11 +74,11 @@ def test_every_case_of_the_crash_matrix_that_is_named_exists() -> None:
 @pytest.mark.parametrize("package", HUNTED, ids=lambda package: package.__name__)
 def test_every_planted_bug_is_in_the_table_and_found(package: ModuleType) -> None:
     """Each mutant is listed with the seed count or the test that detected it."""
-    heading = f"\n## Faults planted in {package.__name__.replace('_', '-')}\n"
+    heading = f"\n## Mutants of {package.__name__.replace('_', '-')}\n"
     page = (ROOT / "docs/internals/evidence.md").read_text()
     table = page.partition(heading)[2].partition("\n## ")[0]
     rows = re.findall(r"^\| ([^|]+) \| (\d+ seeds?|a test) \|", table, re.MULTILINE)
     bugs = read_bugs(package=Path(str(package.__file__)).parent)
     assert [bug for bug, _ in rows] == [bug.name for bug in bugs]
-    assert f"{len(rows)} faults" in table
+    assert f"{len(rows)} mutants" in table
     assert "**" not in table

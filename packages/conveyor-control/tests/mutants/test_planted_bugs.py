@@ -9,7 +9,7 @@ import conveyor_control
 
 TESTS = Path(__file__).parents[1]
 BUGS = read_bugs(package=Path(conveyor_control.__file__).parent)
-QUICK = {"a slow writer believes in its success": 40}
+QUICK = {"a slow writer assumes that it succeeded": 40}
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)

@@ -44,7 +44,7 @@ def test_the_simulator_finds_the_planted_bug(name):
 @pytest.mark.slow
 def test_a_unit_test_finds_a_planted_bug():
     """And is named."""
-    (bug,) = select(BUGS, ["a window is never freed"])
+    (bug,) = select(BUGS, ["a window never releases"])
     find = hunt(bug, seeds=0, events=0, tests=TESTS)
     assert find is not None
     assert find.by.startswith("test_progress.py::")

@@ -23,5 +23,5 @@ def test_every_patch_matches_exactly_once(bug: PlantedBug) -> None:
 @pytest.mark.slow
 def test_the_simulator_finds_a_planted_bug() -> None:
     """The simulator detects one mutant; `nox -s mutants -- sdk` runs all of them."""
-    (bug,) = select(BUGS, ["outputs are not kept"])
+    (bug,) = select(BUGS, ["outputs are not stored"])
     assert hunt(bug, seeds=10, tests=TESTS) is not None

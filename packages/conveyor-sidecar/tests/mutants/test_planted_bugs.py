@@ -11,10 +11,10 @@ TESTS = Path(__file__).parents[1]
 BUGS = read_bugs(package=Path(conveyor_sidecar.__file__).parent)
 # How many seeds each needs at most; the measured ones are a fraction of it.
 QUICK = {
-    "a frame is done when it is received": 20,
-    "records are recognised by the highest offset": 30,
-    "what was read is committed": 20,
-    "a record ends before its dead letter is stored": 100,
+    "a frame is acknowledged on receipt": 20,
+    "records are deduplicated by the highest offset": 30,
+    "the read position is committed": 20,
+    "a record is acknowledged before its dead letter is stored": 100,
 }
 
 

@@ -1,1 +1,1 @@
-"""Stores that fail on purpose and clocks that stand still: for tests of what stands on a store."""
+"""Fault-injecting stores and manual clocks for testing code that uses a store."""

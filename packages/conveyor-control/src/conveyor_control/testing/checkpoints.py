@@ -1,8 +1,8 @@
-"""`Checkpoints`: what a counting cluster keeps of each epoch, and whether it adds up.
+"""The checkpoints of a counting cluster, and a check of their consistency.
 
-Each owner writes one part of an epoch before it answers the barrier: how many inputs each of its
-vnodes has counted, and from where on its outputs belong to this epoch. The parts of an epoch whose
-decision is Commit are the checkpoint; those of others are nothing.
+Before it acknowledges a barrier, each owner writes its part of the epoch: the range of inputs that
+each of its vnodes counted. The parts of a committed epoch form a checkpoint; all other parts are
+ignored.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _NAME = re.compile(rf"{PARTS}/(\d{{16}})/(\d+)\.json")
 
 
 class Counted(NamedTuple):
-    """One vnode in one epoch: its outputs from `since` on, and before `until`, belong to it."""
+    """The inputs that one vnode counted in one epoch: the range [`since`, `until`)."""
 
     since: int
     until: int
@@ -31,7 +31,7 @@ class Counted(NamedTuple):
 
 
 class Part(NamedTuple):
-    """What one owner has written of an epoch."""
+    """One owner's part of an epoch."""
 
     epoch: int
     node: NodeId
@@ -41,23 +41,23 @@ class Part(NamedTuple):
 
 
 class Checkpoints:
-    """The parts, in a store whose lists are not behind."""
+    """Checkpoint parts in a store with consistent listings."""
 
     def __init__(self, store: ControlStore) -> None:
         self._store = store
 
     async def write(self, part: Part) -> bool:
-        """Keep a part; False if an earlier life of the node has written one for this epoch."""
+        """Write a part; return False if the node already wrote one for this epoch."""
         body = json.dumps([part.assignment_version, part.catalog_version, part.vnodes])
         return await self._store.create(_key(part.epoch, part.node), body.encode())
 
     async def newest(
         self, vnodes: Collection[int], is_committed: Callable[[int], Awaitable[bool]]
     ) -> dict[int, Part]:
-        """Return the part from which each vnode goes on; one that is in none is new.
+        """Return the part that each vnode resumes from. New vnodes are omitted.
 
-        `is_committed` waits until an epoch is decided: an undecided one may be committed yet, with
-        what the last owner has counted.
+        `is_committed` must wait until the epoch is decided, because an undecided epoch may still
+        commit the previous owner's counts.
         """
         found: dict[int, Part] = {}
         for epoch, nodes in sorted((await self.listed()).items(), reverse=True):
@@ -71,7 +71,7 @@ class Checkpoints:
         return found
 
     async def read(self, epoch: int, node: NodeId) -> Part:
-        """Return a part that is there."""
+        """Return an existing part."""
         body = await self._store.read(_key(epoch, node))
         if body is None:
             raise StoreUnavailable(f"the part of node {node} in epoch {epoch} is gone")
@@ -80,17 +80,17 @@ class Checkpoints:
         return Part(epoch, node, version, catalog_version, counted)
 
     async def listed(self) -> dict[int, list[NodeId]]:
-        """Return who has written a part, by epoch."""
+        """Return the nodes that wrote a part, by epoch."""
         found: defaultdict[int, list[NodeId]] = defaultdict(list)
         for match in filter(None, map(_NAME.fullmatch, await self._store.list(f"{PARTS}/"))):
             found[int(match[1])].append(NodeId(int(match[2])))
         return found
 
     async def check(self, vnodes: int, is_committed: Callable[[int], Awaitable[bool]]) -> int:
-        """Return how many inputs are in committed epochs, each of them once.
+        """Check that each input is counted once, and return the committed total.
 
         Raises:
-            Violated: a checkpoint is not whole, or an input is in two of them, or in none.
+            Violated: A checkpoint is incomplete, or an input is duplicated or missing.
         """
         reached: Counter[int] = Counter()
         version = 0

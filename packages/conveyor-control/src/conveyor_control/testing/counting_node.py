@@ -1,15 +1,15 @@
-"""`CountingNode`: a program that needs the whole control plane, and can show whether it works.
+"""`CountingNode`: a sample application that exercises the whole control plane.
 
-Nodes count the inputs of vnodes, each input once. The leader takes a checkpoint again and again,
-and gives vnodes to whoever comes; an owner that dies is replaced, and its successor goes on from
-the last checkpoint. How the parts are put together is what a program of this kind has to do:
+Nodes count each input of their vnodes exactly once. The leader takes periodic checkpoints and
+assigns vnodes to nodes that join. When an owner dies, its successor resumes from the last
+checkpoint. Any application of this kind must follow the same rules:
 
-* Whoever begins to lead first fences the assignment, then ends the epochs of its predecessors, and
-  only then begins its own. Whatever it does not know the outcome of has it begin to lead anew.
-* Checkpoints and new assignments are steps of one loop. So no epoch commits what an owner has done
-  after somebody else went on from an earlier one.
-* An owner answers a barrier when its part is written, and waits for the decision before it counts
-  anything as done; who starts anew first waits for what its earlier life has prepared.
+* A new leader fences the assignment, then decides its predecessors' epochs, and only then starts
+its own. After a step with an unknown outcome, it repeats this sequence.
+* Checkpoints and reassignments run in one loop, so no epoch commits an owner's work after another
+node has resumed from an earlier epoch.
+* An owner acknowledges a barrier after writing its part, and treats work as done only after the
+decision. A restarted node first waits for the epochs that it had prepared.
 """
 
 from __future__ import annotations
@@ -47,16 +47,16 @@ from conveyor_raft.testing.violated import Violated
 
 
 class CountingSettings(NamedTuple):
-    """Times in seconds, and how the work is cut."""
+    """The number of vnodes and the timing settings, in seconds."""
 
     vnodes: int = 12
     input_seconds: float = 0.01
     checkpoint_seconds: float = 0.1
-    """Between two checkpoints."""
+    """The interval between checkpoints."""
     round_seconds: float = 10.0
     """A checkpoint that takes longer is aborted."""
     patience: float = 30.0
-    """So long a participant waits for a decision before it writes Abort."""
+    """How long a participant waits for a decision before it writes Abort."""
     look_seconds: float = 0.2
     lease: LeaderLeaseConfig = LeaderLeaseConfig()
     rotation: RotationLimits = RotationLimits()
@@ -66,14 +66,14 @@ class CountingSettings(NamedTuple):
 
 
 class Begun(NamedTuple):
-    """A checkpoint that this node has led; `committed` is None while nobody knows."""
+    """A checkpoint that this node led. `committed` is None while it is unknown."""
 
     epoch: int
     committed: bool | None = None
 
 
 class CountingNode:
-    """One process of the cluster; `run` is its life, and cancelling that a crash."""
+    """One process of the cluster. Cancelling `run` simulates a crash."""
 
     def __init__(
         self,
@@ -84,12 +84,12 @@ class CountingNode:
         clock: Clock = SYSTEM_CLOCK,
         told: Callable[[int, bool], None] = lambda epoch, committed: None,
     ) -> None:
-        """Take part as the node of `gossip`; `told` hears what becomes of each epoch it is in."""
+        """Join as the node of `gossip`. `told` receives the outcome of each epoch."""
         self.node = node = gossip.info.node_id
         self.gossip = gossip
         self.begun: list[Begun] = []
         self.violated: Violated | None = None
-        """A rule that did not hold where nobody else could see it."""
+        """A violation that only this node could observe."""
         self._settings = settings
         self._told = told
         self._clock = clock
@@ -133,12 +133,12 @@ class CountingNode:
         self.objects: dict[str, str] = {}
         self.replica = CatalogReplica(self.catalog, self._create, self._drop)
         self._counts: dict[int, Counted] = {}
-        """Since when the inputs are in no committed epoch, and how many there are, by vnode."""
+        """The range of uncommitted inputs, by vnode."""
         self._answer: Watch[BarrierAck | None] = Watch(None)
         self._leading = asyncio.Lock()
 
     async def run(self) -> None:
-        """Take part until cancelled; gossip and barriers run already."""
+        """Run until cancelled. Gossip and barriers must already be running."""
         tasks = [self.leases.spawn(asyncio.Event(), self.controller.is_candidate)]
         parts = (self._count, self._follow, self._lead, self.ownership.run, self.replica.run)
         tasks += [asyncio.create_task(part()) for part in parts]
@@ -152,11 +152,11 @@ class CountingNode:
             await self.gossip.stop()
 
     def leads(self) -> bool:
-        """Whether it leads at this moment."""
+        """Return whether this node is the leader."""
         return self.controller.is_leader()
 
     async def leave(self) -> None:
-        """Hand over leadership, then the work; return when this node may go."""
+        """Hand over leadership, then the work, and return when the node can exit."""
         async with self._leading:
             with suppress(ClusterError):
                 await self.controller.hand_over()
@@ -164,7 +164,7 @@ class CountingNode:
         await self.ownership.released()
         await self.gossip.leave()
 
-    # ------------------------------------------------------------------ what it owns
+    # ------------------------------------------------------------------ owned vnodes
 
     async def _count(self) -> None:
         while True:
@@ -176,7 +176,7 @@ class CountingNode:
             await asyncio.sleep(self._settings.input_seconds)
 
     async def adopt(self, vnodes: Mapping[int, int]) -> Collection[int]:
-        """Go on from the last checkpoint, with all objects that there were then."""
+        """Resume vnodes from the last checkpoint, and check that its catalog exists."""
         found = await self._checkpoints.newest(vnodes.keys(), self._is_committed)
         manifest = await self.catalog.load()
         for vnode, term in vnodes.items():
@@ -191,13 +191,13 @@ class CountingNode:
         return vnodes
 
     async def resume(self, vnodes: Mapping[int, int]) -> None:
-        """Nothing: `_count` looks at what is served."""
+        """Do nothing, because `_count` reads the served vnodes directly."""
 
     async def pause(self, vnodes: Collection[int]) -> None:
-        """Nothing: each input is counted in one step."""
+        """Do nothing, because each input is counted atomically."""
 
     async def release(self, vnodes: Collection[int]) -> None:
-        """Forget."""
+        """Discard the counts of the vnodes."""
         for vnode in vnodes:
             self._counts.pop(vnode, None)
 
@@ -205,10 +205,10 @@ class CountingNode:
         abort = Decision(epoch, Verdict.Abort, decided_by=self.node, reason="no decision in time")
         return (await self.decisions.wait(epoch, abort=abort)).committed
 
-    # ------------------------------------------------------------------ take part
+    # ------------------------------------------------------------------ participant
 
     async def _follow(self) -> None:
-        """Answer each barrier, and do what is decided on it."""
+        """Acknowledge each barrier and apply its decision."""
         last = 0
         while True:
             said = await self._next_barrier(last)
@@ -235,7 +235,7 @@ class CountingNode:
         )
 
     async def _capture(self, said: BarrierAnnouncement) -> dict[int, Counted]:
-        """Write down how far this node has counted."""
+        """Write this node's part of the checkpoint."""
         snapshot = await self._snapshots.load() or AssignmentSnapshot.empty()
         mine = snapshot.owned_by(self.node)
         captured = {v: self._counts[v] for v in mine.keys() & self._counts.keys()}
@@ -251,7 +251,7 @@ class CountingNode:
         return captured
 
     async def _finish(self, epoch: int, captured: Mapping[int, Counted]) -> None:
-        """Wait for the decision; what is committed is in no later epoch."""
+        """Wait for the decision and exclude committed inputs from later epochs."""
         await self.controller.wait_for_barrier(
             lambda said: said.epoch > epoch or (said.epoch == epoch and said.phase.ends_round),
             self._settings.patience,
@@ -266,7 +266,7 @@ class CountingNode:
             with suppress(ClusterError):
                 await self.decisions.acknowledge(self.node, epoch)
 
-    # ------------------------------------------------------------------ lead
+    # ------------------------------------------------------------------ leader
 
     async def _lead(self) -> None:
         while True:
@@ -279,14 +279,14 @@ class CountingNode:
             await asyncio.sleep(self._settings.look_seconds)
 
     async def _lead_with(self, token: int) -> None:
-        """Lead until the lease is over, or it is not known what became of a step."""
+        """Lead until the lease is lost or a step has an unknown outcome."""
         await self._snapshots.fence(token)
         await self._epochs.take_over(token, self.node)
         while self.leases.token() == token:
             async with self._leading:
                 await self._rebalancer.look(token)
                 snapshot = await self._snapshots.load() or AssignmentSnapshot.empty()
-                if snapshot.token != token:  # an earlier leader wrote what was the first version
+                if snapshot.token != token:  # An earlier leader wrote the first version.
                     snapshot = await self._snapshots.fence(token) or snapshot
                 if await self._is_whole(snapshot):
                     with suppress(BarrierRefused):
@@ -295,7 +295,7 @@ class CountingNode:
             await asyncio.sleep(self._settings.checkpoint_seconds)
 
     async def _is_whole(self, snapshot: AssignmentSnapshot) -> bool:
-        """Whether all owners are there, and have what they own: no checkpoint without one."""
+        """Return whether all owners are present and have adopted their vnodes."""
         here = {self.node, *self.controller.participants()}
         if not snapshot.participants or not snapshot.participants <= here:
             return False
@@ -306,8 +306,8 @@ class CountingNode:
         """Take a checkpoint of the whole cluster.
 
         Raises:
-            BarrierRefused: it was aborted.
-            ClusterError: it is not known what became of it.
+            BarrierRefused: The checkpoint was aborted.
+            ClusterError: Its outcome is unknown.
         """
         epoch, token = await self._epochs.allocate(), self.leases.token()
         if token is None:

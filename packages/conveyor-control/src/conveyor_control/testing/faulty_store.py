@@ -1,7 +1,7 @@
-"""`FaultyStore`: a store that does what real ones do on bad days.
+"""`FaultyStore`: a store wrapper that injects faults.
 
-Each fault is an attribute that a test switches on and off. A put that takes effect and whose answer
-is lost, and a list that is behind, are the two that break programs which look right.
+Each fault is an attribute that a test can switch on and off. Two of them often expose bugs in code
+that looks correct: a write that succeeds but loses its response, and a stale listing.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from conveyor_control.store.base import ControlStore
 
 
 class FaultyStore:
-    """Passes calls on to another store, unless a fault is switched on."""
+    """Delegates to another store, unless a fault is enabled."""
 
     def __init__(self, inner: ControlStore) -> None:
         self.inner = inner
@@ -23,19 +23,19 @@ class FaultyStore:
         self.reads_fail = False
         self.lists_fail = False
         self.answers_lost = 0
-        """So many of the next writes take effect, and the writer is told that nobody knows."""
+        """The number of upcoming writes that take effect but raise `UnknownOutcome`."""
         self.listed: builtins.list[str] | None = None
-        """What `list` returns instead of the truth; `freeze_lists` sets it."""
+        """The stale keys that `list` returns. Set by `freeze_lists`."""
         self.before: Callable[[str, str], Awaitable[None]] | None = None
-        """Called before each call with its name and key: to wait, to count, to raise."""
+        """A hook that receives each call's name and key, and may delay or fail the call."""
         self.calls = 0
 
     async def freeze_lists(self) -> None:
-        """Let `list` go on showing what is there at this moment; `listed = None` ends it."""
+        """Make `list` return the current keys until `listed` is reset to None."""
         self.listed = list(await self.inner.list(""))
 
     async def create(self, key: str, body: bytes) -> bool:
-        """Write an object, unless there is one."""
+        """Create an object unless it exists."""
         await self._begin("create", key, fails=self.writes_fail)
         created = await self.inner.create(key, body)
         if self.answers_lost:
@@ -49,7 +49,7 @@ class FaultyStore:
         return await self.inner.read(key)
 
     async def list(self, prefix: str) -> Sequence[str]:
-        """Return keys, perhaps not the newest ones."""
+        """Return the keys with a prefix, which may be stale."""
         await self._begin("list", prefix, fails=self.lists_fail)
         if self.listed is not None:
             return [key for key in self.listed if key.startswith(prefix)]

@@ -1,4 +1,4 @@
-"""`LaggingLists`: a store whose lists show the past, as those of some object stores do."""
+"""`LaggingLists`: a store with eventually consistent listings, like some object stores."""
 
 from __future__ import annotations
 
@@ -11,27 +11,28 @@ from conveyor_control.store.base import ControlStore
 
 
 class LaggingLists:
-    """Passes calls on; `list` shows what was there up to `lag` seconds ago, each time another."""
+    """A store wrapper whose listings are stale by a random time of up to `lag` seconds."""
 
     def __init__(self, inner: ControlStore, chance: random.Random, lag: float) -> None:
         self._inner = inner
         self._chance = chance
         self._lag = lag
-        self._lives: dict[str, builtins.list[tuple[float, float]]] = {}  # from when to when
+        # Creation and deletion times.
+        self._lives: dict[str, builtins.list[tuple[float, float]]] = {}
 
     async def create(self, key: str, body: bytes) -> bool:
-        """Write an object, unless there is one."""
+        """Create an object unless it exists."""
         created = await self._inner.create(key, body)
         if created:
             self._lives.setdefault(key, []).append((self._now(), float("inf")))
         return created
 
     async def read(self, key: str) -> bytes | None:
-        """Return an object, or None; never behind."""
+        """Return an object, or None. Reads are never stale."""
         return await self._inner.read(key)
 
     async def list(self, prefix: str) -> builtins.list[str]:
-        """Return the keys that there were."""
+        """Return the keys that existed at a random recent time."""
         then = self._now() - self._lag * self._chance.random()
         return sorted(
             key
