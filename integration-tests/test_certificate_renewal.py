@@ -280,7 +280,7 @@ async def test_an_authority_that_has_expired_is_replaced(cluster: Cluster) -> No
     cluster.type("one", ROUTER.format(n=1, join="") + "; wait $ROUTER")
     (said,) = cluster.type("one", "tail -n 1 router.log")
     assert "the certificate authority expired" in said
-    assert "conveyor authority FOLDER" in said
+    assert "conveyor authority DIRECTORY" in said
     cluster.type("one", "conveyor authority ../new")
     cluster.start_routers(
         "CONVEYOR_SECURITY__CA=../new/ca.pem CONVEYOR_SECURITY__CA_KEY=../new/ca-key.pem "

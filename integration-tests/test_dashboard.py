@@ -1,6 +1,6 @@
-"""The dashboard as people use it: a real browser, real routers, and some of them killed.
+"""The dashboard in a real browser, with real routers, some of which are killed.
 
-All tests look at one shop, in one browser. Those marked `long` are left out of `nox -s tests`.
+All tests share one example shop and one browser. `nox -s tests` skips those marked `long`.
 """
 
 from __future__ import annotations
@@ -41,8 +41,8 @@ TIMEOUT_MS = 30_000
 PICTURES = Path(__file__).parents[1] / "docs" / "pictures"
 PICTURE_BYTES_MAX = 200_000
 SCENES = (
-    ("pipelines", "/", "light", (1200, 560), "tbody :text('451')"),
-    ("pipeline", "/pipelines/default/orders", "dark", (1200, 700), ".waiting :text('latency')"),
+    ("pipelines", "/", "light", (1200, 600), "tbody :text('451')"),
+    ("pipeline", "/pipelines/default/orders", "dark", (1200, 590), ".waiting :text('latency')"),
     (
         "letters",
         "/pipelines/default/returns/validated/letters",
@@ -51,11 +51,11 @@ SCENES = (
         ".letters li:nth-child(4)",
     ),
 )
-"""Pictures by name: the place, the colours, the size, and what has to be seen."""
+"""The manual's pictures: name, route, color scheme, size, and a selector to wait for."""
 TASK_MAX_MS = 50.0
-"""People notice what takes longer."""
+"""Users notice tasks that take longer."""
 ROUNDS = 5
-"""The quietest counts: beside others a processor needs several times as long for the same."""
+"""The best round counts, because a shared CPU can be several times slower."""
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -74,7 +74,7 @@ async def browser() -> AsyncIterator[Any]:
 
 @pytest_asyncio.fixture(loop_scope="module")
 async def page(watched: Shop, browser: Any) -> AsyncIterator[Any]:
-    """The first page of a router that does not lead; nothing may go wrong there unnoticed."""
+    """The start page of a follower. Any JavaScript error fails the test."""
     mistakes: list[str] = []
     page = await browser.new_page()
     page.on("pageerror", lambda error: mistakes.append(str(error)))
@@ -93,7 +93,7 @@ async def go(page: Any, place: str) -> None:
 
 @pytest.mark.long
 async def test_pictures_of_the_manual(page: Any, tmp_path: Path, rewrite: bool) -> None:
-    """What they show is there, and they can be taken again."""
+    """The pictured content appears, and `--rewrite` retakes the pictures."""
     folder = PICTURES if rewrite else tmp_path
     for name, place, scheme, size, seen in SCENES:
         await page.emulate_media(color_scheme=scheme, reduced_motion="reduce")
@@ -113,7 +113,7 @@ async def test_pictures_of_the_manual(page: Any, tmp_path: Path, rewrite: bool) 
 async def test_three_hundred_pipelines_on_one_page_do_not_stutter(
     tmp_path: Path, browser: Any
 ) -> None:
-    """While their figures change, and somebody scrolls and types."""
+    """The figures keep changing while the user scrolls and types."""
     async with shop(tmp_path, many(300), pause_s=5) as crowded:
         page = await browser.new_page()
         page.set_default_timeout(120_000)
@@ -126,9 +126,9 @@ async def test_three_hundred_pipelines_on_one_page_do_not_stutter(
 
 
 async def longest_task_ms(browser: Any, page: Any) -> float:
-    """Scroll and type for some seconds; return how long the page was busy at a stretch.
+    """Scroll and type for a few seconds, and return the duration of the longest task.
 
-    It is processor time, because others use the processors, too.
+    The duration is CPU time, because other processes share the machine.
     """
     await browser.start_tracing(page=page, categories=["toplevel", "devtools.timeline"])
     for way in [400] * 30 + [-400] * 30:
@@ -148,7 +148,7 @@ async def longest_task_ms(browser: Any, page: Any) -> float:
 
 
 async def test_what_is_wrong_stands_first_and_is_reached_by_keyboard(page: Any) -> None:
-    """From the list to the sentence of `conveyor why`, a stage, and back."""
+    """Navigates from the list to the diagnosis, to a stage, and back."""
     worst = page.locator("tbody tr:first-child")
     await worst.and_(page.locator(":has(.warn, .bad)")).wait_for()
     await page.keyboard.press("/")
@@ -168,7 +168,7 @@ async def test_what_is_wrong_stands_first_and_is_reached_by_keyboard(page: Any) 
 
 
 async def test_every_page_fits_a_phone_and_is_dark_at_night(page: Any) -> None:
-    """Nobody has to scroll sideways."""
+    """No page scrolls horizontally."""
     brightness = "parseInt(getComputedStyle(document.body).backgroundColor.slice(4))"
     assert await page.evaluate(brightness) > 200
     await page.emulate_media(color_scheme="dark")
@@ -189,7 +189,7 @@ async def test_every_page_fits_a_phone_and_is_dark_at_night(page: Any) -> None:
 
 
 async def test_a_pipeline_is_paused_and_goes_on(watched: Shop, page: Any) -> None:
-    """After a question."""
+    """Pausing asks for confirmation."""
     await go(page, "/pipelines/default/parcels")
     await page.get_by_role("button", name="Pause").click()
     await page.get_by_role("dialog").get_by_role("button", name="Cancel").click()
@@ -203,7 +203,7 @@ async def test_a_pipeline_is_paused_and_goes_on(watched: Shop, page: Any) -> Non
 
 
 async def test_a_stage_that_keeps_up_shows_its_rate(page: Any) -> None:
-    """It holds no record at most moments, and is not idle."""
+    """The stage usually has no record in flight, but is not idle."""
     await go(page, "/pipelines/default/refunds")
     await page.locator(".stage.sink .figures", has_text="/s").wait_for()
     await go(page, "/pipelines/default/newsletter")
@@ -212,7 +212,7 @@ async def test_a_stage_that_keeps_up_shows_its_rate(page: Any) -> None:
 
 @pytest.mark.servers
 async def test_login_actions_and_updates_work_behind_nginx(tmp_path: Path, browser: Any) -> None:
-    """With TLS, a host name, a path prefix, the proxy's own login and the pass of the cluster."""
+    """Covers TLS, a host name, a path prefix, the proxy's own login and the cluster's pass."""
     proxy, ann = DashboardProxy(tmp_path), Principal(Role.OPERATOR, "ann")
     (tmp_path / "shop.yaml").write_text(PIPELINES)
     documents = [one.canonical() for one in load_manifests([tmp_path / "shop.yaml"]).documents]
@@ -233,7 +233,7 @@ async def test_login_actions_and_updates_work_behind_nginx(tmp_path: Path, brows
             page.set_default_timeout(TIMEOUT_MS)
             await page.goto(proxy.url)
             await page.get_by_text("Login required").wait_for()
-            await page.goto(printed.strip())  # in the same tab, as the page suggests
+            await page.goto(printed.strip())  # In the same tab, as the page suggests.
             await page.get_by_text("There are no pipelines yet").wait_for()
             assert "pass=" not in page.url
             await admin.apply(documents)
@@ -251,7 +251,7 @@ async def test_login_actions_and_updates_work_behind_nginx(tmp_path: Path, brows
 
 
 async def test_records_are_seen_as_they_pass(page: Any) -> None:
-    """As text, whatever they hold, and only those that one wants."""
+    """Records are shown as plain text, and can be filtered."""
     await go(page, "/pipelines/default/orders/validated/records")
     records = page.get_by_role("list", name="Records")
     await records.locator("li", has_text="<b>book</b>").first.click()
@@ -269,7 +269,7 @@ async def test_records_are_seen_as_they_pass(page: Any) -> None:
 
 
 async def test_dead_letters_are_looked_at_dropped_and_redriven(watched: Shop, page: Any) -> None:
-    """One, several, and all that are left once the service is mended."""
+    """Drops one, redrives several, and redrives the rest once the service is fixed."""
     await go(page, "/pipelines/default/returns/validated/letters")
     letters = page.get_by_role("list", name="Dead letters").locator("li")
     while await letters.count() < 4:
@@ -298,7 +298,7 @@ async def test_dead_letters_are_looked_at_dropped_and_redriven(watched: Shop, pa
 
 
 async def test_routers_die_while_somebody_looks(watched: Shop, page: Any) -> None:
-    """The leader, and then the router that shows the page: it offers another one."""
+    """Kills the leader and then the page's own router, after which the page offers another."""
     running = watched.running
     leader = await running.leader()
     mine = next(one for one in running.routers if page.url.startswith(watched.address(one)))
@@ -312,7 +312,7 @@ async def test_routers_die_while_somebody_looks(watched: Shop, page: Any) -> Non
     mine.kill()
     await page.get_by_text("Lost the connection to this router").wait_for()
     await page.get_by_role("link", name=f"router {other.name[-1]}").click()
-    await page.locator(".notice").wait_for()  # one of three can agree on nothing
+    await page.locator(".notice").wait_for()  # One router of three has no quorum.
     assert page.url == f"{watched.address(other)}/#/cluster"
     mine.start()
     await page.locator(".notice").wait_for(state="detached")

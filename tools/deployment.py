@@ -1,13 +1,12 @@
-"""Write what `deploy/` has from elsewhere: the chart's generated files, and the plain manifests.
+"""Generate the derived files in `deploy/`: the chart's generated files and the plain manifests.
 
     python tools/deployment.py           write them
-    python tools/deployment.py --check   fail if they are not what they should be
+    python tools/deployment.py --check   fail if they are out of date
 
 The `Pipeline` CRD comes from the manifest schema, the alerts from docs/monitoring.md, and the
 Grafana dashboard from docs/reference/metrics.md (run tools/manual.py first). The plain manifests
-are the
-chart with its defaults, and `conveyor inject` on a sample; they need the group `kubernetes` of the
-workspace (`uv sync --group kubernetes`), and are left out without it.
+are the chart rendered with its defaults, and `conveyor inject` run on a sample. Rendering the
+chart needs `uv sync --group kubernetes`, and is skipped without it.
 """
 
 from __future__ import annotations
@@ -33,9 +32,9 @@ ALERTS_PAGE = (ROOT / "docs" / "monitoring.md").read_text()
 METRICS_PAGE = (ROOT / "docs" / "reference" / "metrics.md").read_text()
 TEMPLATES = ("routers.yaml", "network.yaml", "identity.yaml", "controller.yaml")
 RELEASE = "NAMESPACE/RELEASE"
-"""Where the chart puts the label `conveyor` that its monitors give to all series."""
+"""The placeholder for the `conveyor` label, which the chart's monitors add to all series."""
 REGISTRY = "registry.example/team"
-"""Of the images in plain manifests; whoever applies them puts his own in its place."""
+"""The placeholder registry in the plain manifests, which users replace with their own."""
 
 Data = dict[str, Any]
 
@@ -53,7 +52,7 @@ GLANCE = (
     ("Routers that know the leader", "sum(conveyor_router_has_leader)", "none"),
     ("Slowest commit", "max by (pod) (conveyor_raft_commit_duration_us_max)", "µs"),
 )
-"""What one looks at first: title, query (`~` is its window) and unit."""
+"""The overview panels: title, query (`~` stands for the rate window) and unit."""
 
 
 def metrics() -> Iterator[tuple[str, str, str]]:
@@ -66,12 +65,12 @@ def metrics() -> Iterator[tuple[str, str, str]]:
 
 
 def narrowed(query: str, matcher: str) -> str:
-    """Return a query in which each of our metrics has only the series that match."""
+    """Add a label matcher to every Conveyor metric in a query."""
     return re.sub(r"\bconveyor_\w+", lambda name: f"{name[0]}{{{matcher}}}", query)
 
 
 def alerts() -> Data:
-    """Return the alarms of the page for one release, each with its remark as its summary."""
+    """Return the manual's alert rules for one release, with their comments as summaries."""
     (text,) = re.findall(r"```yaml\n(groups:.*?)```", ALERTS_PAGE, re.DOTALL)
     remarks = dict(re.findall(r"- alert: (\w+) +# (.+)", text))
     rules: Data = yaml.safe_load(text)
@@ -83,7 +82,7 @@ def alerts() -> Data:
 
 
 def dashboard() -> Data:
-    """Return the dashboard: a row to look at first, and a closed one for each section."""
+    """Return the dashboard: the overview panels, and a collapsed row for each section."""
     panels: list[Data] = []
     for index, (title, query, unit) in enumerate(GLANCE):
         panels.append(panel(index, title, "", query, unit, top=0))
@@ -101,7 +100,12 @@ def dashboard() -> Data:
         panels.append({**row, "panels": inner})
         top += 100
     numbered(panels, 1)
-    source = {"name": "datasource", "type": "datasource", "query": "prometheus", "label": "Data source"}
+    source = {
+        "name": "datasource",
+        "type": "datasource",
+        "query": "prometheus",
+        "label": "Data source",
+    }
     release = {
         "name": "conveyor",
         "type": "query",
@@ -131,7 +135,7 @@ def numbered(panels: list[Data], number: int) -> int:
 
 
 def query_of(name: str) -> str:
-    """Return what shows a metric: counters as rates, by what tells their series apart."""
+    """Return a metric's query, grouped by its main labels. Counters become rates."""
     by = "pipeline, stage" if name.startswith("conveyor_stage_") else "pod"
     by = "pipeline, edge" if name.startswith("conveyor_edge_") else by
     if name.endswith("_total"):
@@ -140,7 +144,7 @@ def query_of(name: str) -> str:
 
 
 def panel(index: int, title: str, text: str, query: str, unit: str, *, top: int) -> Data:
-    """Return a graph, four in a line."""
+    """Return a time series panel. Four fit in one row."""
     source = {"type": "prometheus", "uid": "${datasource}"}
     query = narrowed(query, 'conveyor="$conveyor"')
     return {
@@ -157,14 +161,14 @@ def panel(index: int, title: str, text: str, query: str, unit: str, *, top: int)
 
 
 FREE = {"resources"}
-"""Values that are passed on to Kubernetes as they are, although the chart gives some."""
+"""Values that have defaults but are passed to Kubernetes without validation."""
 NUMERIC = {"tag", "secret", "className", "size"}
 """Strings that YAML and `--set` turn into integers when they consist of digits."""
 DIGEST = {"type": ["string", "null"], "pattern": "^(sha256:[0-9a-f]{64})?$"}
 
 
 def schema_of(value: Any, key: str = "") -> Data:
-    """Return the schema of values like this one: a key that the chart does not know is refused."""
+    """Infer a schema from a default value. The schema rejects unknown keys."""
     if isinstance(value, dict) and value and key not in FREE:
         known = {
             name: DIGEST if key == "digests" else schema_of(one, name)
@@ -178,25 +182,25 @@ def schema_of(value: Any, key: str = "") -> Data:
 
 
 def values_schema() -> Data:
-    """Return the schema by which Helm checks what it is given for this chart."""
+    """Return the schema against which Helm validates the chart's values."""
     schema = schema_of(yaml.safe_load((CHART / "values.yaml").read_text()))
-    schema["properties"]["global"] = {"type": "object"}  # of charts that have this one in them
+    schema["properties"]["global"] = {"type": "object"}  # Set by parent charts.
     return {"$schema": "https://json-schema.org/draft-07/schema#", **schema}
 
 
 def plain(title: str, documents: str) -> str:
-    """Return a manifest with a word on where it comes from."""
+    """Return a manifest with a header comment that names its generator."""
     return f"# {title} Generated by tools/deployment.py.\n{documents.strip()}\n"
 
 
 def rendered() -> str:
-    """Return the chart with its defaults, and an authority that exists: no manifest has a key."""
+    """Render the chart with an existing CA Secret, so that no manifest contains a key."""
     from helm_python import Chart  # noqa: PLC0415 - of the group `kubernetes`
 
     with Chart.load(str(CHART)) as chart:
         values = {"ca": {"secret": "conveyor-ca"}, "image": {"registry": REGISTRY}}
         found = chart.render(values, name="conveyor", namespace="conveyor")
-    crd = (CHART / "generated" / "pipelines.yaml").read_text()  # which has a manifest of its own
+    crd = (CHART / "generated" / "pipelines.yaml").read_text()  # It has its own manifest.
     texts = (found[f"conveyor/templates/{name}"].replace(crd, "") for name in TEMPLATES)
     whole = "\n---\n".join(text.strip().removeprefix("---") for text in texts)
     return whole.replace(

@@ -1,7 +1,7 @@
-"""Doubles of `kubectl` and `helm`, as far as the manual types them.
+"""Fakes of `kubectl` and `helm` for the commands in the manual.
 
-Manifests are checked by the schemas of Kubernetes, values by the chart; pipelines go to the API at
-`KUBERNETES_API`, and what would run in a router's pod runs here.
+Manifests are validated against the Kubernetes schemas, and values against the chart. Pipelines go
+to the API at `KUBERNETES_API`, and commands for a router's pod run locally.
 
     python cluster_commands.py kubectl apply -f flights.yaml
 """

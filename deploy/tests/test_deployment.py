@@ -1,4 +1,4 @@
-"""The chart renders, and everything that is deployed is what Kubernetes takes."""
+"""The chart renders, and all deployed manifests are valid for Kubernetes."""
 
 from __future__ import annotations
 
@@ -30,10 +30,10 @@ from conveyor_raft.transport.certificates import PeerCertificate
 ROOT = Path(__file__).resolve().parents[2]
 CHART = ROOT / "deploy" / "chart"
 VERSIONS = ("1.29", "1.37")
-"""The oldest that the chart takes, and the newest whose schemas are here."""
+"""The oldest version that the chart supports, and the newest whose schemas are available."""
 FIRST = Path(__file__).with_name("first.yaml")
 UNKNOWN = {"ServiceMonitor", "PodMonitor", "PrometheusRule", "Pipeline"}
-"""Kinds of others, whose schemas Kubernetes does not have."""
+"""Third-party kinds, which have no schema in Kubernetes."""
 
 Data = dict[str, Any]
 IMAGE: Data = {"image": {"registry": "localhost"}}
@@ -66,7 +66,7 @@ VALUES: dict[str, Data] = {
 
 
 def rendered(values: Data) -> list[Data]:
-    """All documents of the chart."""
+    """Return all documents of the chart."""
     with helm_python.Chart.load(str(CHART)) as chart:
         texts = chart.render(IMAGE | values, name="conveyor", namespace="etl")
     return [
@@ -88,7 +88,7 @@ def one(documents: list[Data], kind: str, ending: str = "") -> Data:
 
 
 def check(documents: list[Data]) -> None:
-    """Each is what its kind's schema says, without a key that it does not know."""
+    """Validate each document against its kind's schema, rejecting unknown keys."""
     for document in documents:
         if document["kind"] not in UNKNOWN:
             for release in VERSIONS:
@@ -97,7 +97,7 @@ def check(documents: list[Data]) -> None:
 
 @pytest.mark.parametrize("name", VALUES)
 def test_the_chart_gives_what_kubernetes_takes(name: str) -> None:
-    """And Helm finds nothing to say about it."""
+    """Helm's linter reports nothing either."""
     said = helm_python.lint(str(CHART), IMAGE | VALUES[name], strict=True, namespace="etl")
     assert [
         message for message in said["messages"] if "icon is recommended" not in str(message)
@@ -106,7 +106,7 @@ def test_the_chart_gives_what_kubernetes_takes(name: str) -> None:
 
 
 def test_the_plain_manifests_are_up_to_date() -> None:
-    """And so are the chart's generated files; Kubernetes takes them."""
+    """The chart's generated files are current too, and all are valid."""
     command = [sys.executable, str(ROOT / "tools" / "deployment.py"), "--check"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
@@ -115,14 +115,14 @@ def test_the_plain_manifests_are_up_to_date() -> None:
 
 
 def test_the_chart_runs_the_release_beside_it() -> None:
-    """Unless somebody names another."""
+    """The image tag defaults to this release."""
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
     assert chart["appVersion"] == version("conveyor-router") == version("conveyor-kubernetes")
 
 
 @pytest.mark.parametrize("kind", POD_AT)
 def test_pods_with_a_sidecar_are_pods(kind: str) -> None:
-    """Of every kind that `conveyor inject` knows."""
+    """Covers every kind that `conveyor inject` supports."""
     job = kind in ("Job", "CronJob")
     document: Data = {
         "spec": {
@@ -143,7 +143,7 @@ def test_pods_with_a_sidecar_are_pods(kind: str) -> None:
 
 
 def environments(documents: list[Data]) -> Iterator[dict[str, str]]:
-    """What the routers of a StatefulSet are told, with the fields of each pod filled in."""
+    """Return the environment of each router in a StatefulSet, with pod fields resolved."""
     routers = one(documents, "StatefulSet")
     (container,) = routers["spec"]["template"]["spec"]["containers"]
     for number in range(1, routers["spec"]["replicas"] + 1):
@@ -162,7 +162,7 @@ def environments(documents: list[Data]) -> Iterator[dict[str, str]]:
 
 @pytest.mark.parametrize("name", ["defaults", "insecure", "one router", "everything"])
 def test_routers_understand_what_they_are_told(name: str) -> None:
-    """Each is a peer under the name that it tells, in the Service that has these names."""
+    """Each router's advertised name is listed as a peer and is provided by the Service."""
     documents = rendered(VALUES[name])
     told = [load_settings(RouterSettings, environ=one) for one in environments(documents)]
     names = {router.advertise_raft_addr for router in told}
@@ -178,7 +178,7 @@ def test_routers_understand_what_they_are_told(name: str) -> None:
 
 
 def test_the_network_is_trusted_by_one_value_only() -> None:
-    """Else: an authority that stays, the right to ask whose a token is, nothing in the clear."""
+    """Otherwise the chart has a persistent CA, TokenReview permission and no plaintext."""
     open_, secured, others = (
         rendered(VALUES[n]) for n in ("insecure", "defaults", "secured by others")
     )
@@ -194,7 +194,7 @@ def test_the_network_is_trusted_by_one_value_only() -> None:
 
 
 def test_routers_issue_certificates_from_the_authority_that_helm_makes() -> None:
-    """Join tokens can tell who it is; the controller is an operator under the name of its pod."""
+    """The CA is usable for join tokens, and the controller becomes an operator."""
     documents = rendered({})
     kept = {key: b64decode(text) for key, text in one(documents, "Secret")["data"].items()}
     authority = Authority.load(kept["tls.crt"], kept["tls.key"])
@@ -217,7 +217,7 @@ def test_routers_issue_certificates_from_the_authority_that_helm_makes() -> None
     ],
 )
 def test_a_value_that_the_chart_does_not_know_is_refused(values: Data, named: str) -> None:
-    """Instead of being without effect."""
+    """An unknown value would otherwise be silently ignored."""
     with helm_python.Chart.load(str(CHART)) as chart:
         with pytest.raises(helm_python.HelmError, match=named):
             chart.validate_schema(values)
@@ -225,7 +225,7 @@ def test_a_value_that_the_chart_does_not_know_is_refused(values: Data, named: st
 
 
 def test_one_release_has_the_definition_of_pipelines() -> None:
-    """It stays when the release goes, for there may be pipelines."""
+    """The CRD outlives the release, because pipelines may still exist."""
     crd = one(rendered({}), "CustomResourceDefinition")
     assert crd["metadata"]["annotations"] == {"helm.sh/resource-policy": "keep"}
     others = rendered({"controller": {"definition": False}})
@@ -234,7 +234,7 @@ def test_one_release_has_the_definition_of_pipelines() -> None:
 
 
 def test_an_even_number_of_routers_is_refused() -> None:
-    """With what is right instead."""
+    """The error lists the valid numbers."""
     with pytest.raises(helm_python.HelmRenderError, match="an odd number: 1, 3 or 5"):
         rendered({"routers": {"replicas": 2}})
 
@@ -247,14 +247,14 @@ def test_an_even_number_of_routers_is_refused() -> None:
     ],
 )
 def test_what_is_missing_is_named(values: Data, said: str) -> None:
-    """Instead of a stranger's image, or of a policy that holds nowhere."""
+    """The alternative would be a third party's image, or a policy that applies nowhere."""
     with pytest.raises(helm_python.HelmRenderError, match=said):
         rendered(values)
 
 
 @pytest.mark.parametrize("name", ["defaults", "insecure"])
 def test_every_container_has_a_tmp_and_answers_probes(name: str) -> None:
-    """At the port that it is told to."""
+    """Probes use the port that the container is configured with."""
     documents = rendered(VALUES[name])
     for kind in ("StatefulSet", "Deployment"):
         pod = one(documents, kind)["spec"]["template"]["spec"]
@@ -268,7 +268,7 @@ def test_every_container_has_a_tmp_and_answers_probes(name: str) -> None:
 
 
 def test_a_release_keeps_to_its_namespaces() -> None:
-    """The controller's rights, the policies of sidecars, and which of them are monitored."""
+    """Covers the controller's permissions, the sidecars' policies and monitoring."""
     documents = rendered(VALUES["everything"])
 
     def places(kind: str, ending: str) -> list[str | None]:
@@ -292,7 +292,7 @@ def test_a_release_keeps_to_its_namespaces() -> None:
 
 
 def test_alarms_look_at_the_series_of_their_release() -> None:
-    """By the label that its monitors give them; one is for when there are none."""
+    """They select by the monitors' label, and one alert fires if there are no series."""
     documents = rendered(VALUES["everything"])
     (routers,) = one(documents, "ServiceMonitor")["spec"]["endpoints"]
     (sidecars,) = one(documents, "PodMonitor")["spec"]["podMetricsEndpoints"]

@@ -26,12 +26,12 @@ from conveyor_router.main import main
 token_review.POD_FILES = Path(sys.argv.pop(1))
 main()
 """
-"""A router whose pod's own token is elsewhere."""
+"""A router script that reads its pod's token from another directory."""
 
 
 @pytest.mark.asyncio
 async def test_what_the_page_shows(tmp_path: Path) -> None:
-    """`kubectl` and `helm` are doubles (`cluster_commands`)."""
+    """`kubectl` and `helm` are fakes (`cluster_commands`)."""
     doubles = Path(__file__).with_name("cluster_commands.py")
     for name in ("kubectl", "helm"):
         (tmp_path / name).write_text(f'#!/bin/sh\nexec {sys.executable} {doubles} {name} "$@"\n')

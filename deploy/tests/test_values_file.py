@@ -44,7 +44,7 @@ Render = Callable[..., str]
 def render(request: pytest.FixtureRequest) -> Render:
     def by_library(values: str, name: str = "conveyor", namespace: str = "etl") -> str:
         with helm_python.Chart.load(str(CHART)) as chart:
-            if "null" not in values:  # the command drops these keys before it validates
+            if "null" not in values:  # The command drops these keys before it validates.
                 chart.validate_schema(yaml.safe_load(values))
             texts = chart.render(yaml.safe_load(values), name=name, namespace=namespace)
         return "\n---\n".join(text for path, text in texts.items() if path.endswith(".yaml"))

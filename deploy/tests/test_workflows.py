@@ -1,4 +1,4 @@
-"""What the hosted workflows and the images' build must not leave out."""
+"""Required steps of the hosted workflows and the image build."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 def test_integration_tests_have_what_they_skip_without() -> None:
-    """Root, the commit of the first release, and an API server."""
+    """They need root, the first release's commit, and an API server."""
     jobs = yaml.safe_load((ROOT / ".github" / "workflows" / "ci.yml").read_text())["jobs"]
     for name in ("tests", "integration"):
         assert jobs[name]["steps"][0]["with"]["fetch-depth"] == 0
@@ -21,7 +21,7 @@ def test_integration_tests_have_what_they_skip_without() -> None:
 
 
 def test_images_get_nothing_from_an_index_without_its_hash() -> None:
-    """A stranger may have a higher version of one of our names there."""
+    """A third party could publish a higher version under one of Conveyor's package names."""
     deploy = ROOT / "deploy"
     lines = ((deploy / "Containerfile").read_text() + (deploy / "install.sh").read_text()).split(
         "\n"

@@ -8,7 +8,7 @@ groups:
       severity: warning
       conveyor: NAMESPACE/RELEASE
     annotations:
-      summary: none answers Prometheus, so no other alarm about them can fire
+      summary: Prometheus reaches no router, so no other router alert can fire.
   - alert: ConveyorNoLeader
     expr: min(conveyor_router_has_leader{conveyor="NAMESPACE/RELEASE"}) == 0
     for: 1m
@@ -16,7 +16,7 @@ groups:
       severity: warning
       conveyor: NAMESPACE/RELEASE
     annotations:
-      summary: nothing can be declared, and nobody takes a dead sidecar's place
+      summary: Without a leader, applies fail and failed sidecars are not replaced.
   - alert: ConveyorRouterDisk
     expr: conveyor_router_disk_hindered{conveyor="NAMESPACE/RELEASE"} == 1
     for: 1m
@@ -24,7 +24,7 @@ groups:
       severity: warning
       conveyor: NAMESPACE/RELEASE
     annotations:
-      summary: full, or it does not answer
+      summary: A router's disk is full or unresponsive.
   - alert: ConveyorRouterMissing
     expr: count(conveyor_router_has_leader{conveyor="NAMESPACE/RELEASE"}) < max(conveyor_raft_members{conveyor="NAMESPACE/RELEASE"})
     for: 5m
@@ -32,7 +32,7 @@ groups:
       severity: warning
       conveyor: NAMESPACE/RELEASE
     annotations:
-      summary: one more, and there may be no majority
+      summary: A router is down. Another failure may cost the quorum.
   - alert: ConveyorBackupOld
     expr: max(conveyor_router_backup_age_seconds{conveyor="NAMESPACE/RELEASE"}) > 3600 or max(conveyor_router_documents_age_seconds{conveyor="NAMESPACE/RELEASE"})
       > 300
@@ -40,14 +40,14 @@ groups:
       severity: warning
       conveyor: NAMESPACE/RELEASE
     annotations:
-      summary: of the state outside of the cluster; the leader's log says why
+      summary: Automatic backups are failing. The leader's log has the cause.
   - alert: ConveyorElections
     expr: sum(increase(conveyor_raft_elections_won_total{conveyor="NAMESPACE/RELEASE"}[1h])) > 3
     labels:
       severity: warning
       conveyor: NAMESPACE/RELEASE
     annotations:
-      summary: the machines or the network between routers are too slow
+      summary: 'Frequent elections: the routers'' machines or network are too slow.'
   - alert: ConveyorSidecarCutOff
     expr: conveyor_sidecar_table_age_seconds{conveyor="NAMESPACE/RELEASE"} > 60
     for: 5m
@@ -55,14 +55,14 @@ groups:
       severity: warning
       conveyor: NAMESPACE/RELEASE
     annotations:
-      summary: no router confirms its table
+      summary: A sidecar cannot reach any router.
   - alert: ConveyorDeadLetters
     expr: sum by (pipeline, stage) (increase(conveyor_stage_records_dead_total{conveyor="NAMESPACE/RELEASE"}[10m])) > 0
     labels:
       severity: warning
       conveyor: NAMESPACE/RELEASE
     annotations:
-      summary: 'look at them: conveyor dlq ls PIPELINE'
+      summary: Records became dead letters. Run conveyor dlq ls PIPELINE.
   - alert: ConveyorBehind
     expr: time() - min by (pipeline, stage) (conveyor_stage_watermark_seconds{conveyor="NAMESPACE/RELEASE"}) > 900
     for: 5m
@@ -70,11 +70,11 @@ groups:
       severity: warning
       conveyor: NAMESPACE/RELEASE
     annotations:
-      summary: in event time; take what your data may be late
+      summary: A stage's watermark lags behind the current time.
   - alert: ConveyorLostOnTheWay
     expr: increase(conveyor_edge_disagreements_total{conveyor="NAMESPACE/RELEASE"}[1h]) > 0
     labels:
       severity: warning
       conveyor: NAMESPACE/RELEASE
     annotations:
-      summary: 'and sent again: conveyor audit PIPELINE'
+      summary: Records were lost in transit and resent. Run conveyor audit PIPELINE.

@@ -293,20 +293,20 @@ spec:
             properties:
               phase:
                 type: string
-                description: What `conveyor get pipelines` says.
+                description: The pipeline's phase, as in `conveyor get pipelines`.
               version:
                 type: integer
-                description: How often the document has changed.
+                description: The pipeline's version, which increases with each change.
               since:
                 type: string
                 format: date-time
-                description: When the phase or the document changed last.
+                description: When the phase or the document last changed.
               reason:
                 type: string
-                description: Why the pipeline waits, or the routers refuse it.
+                description: Why the pipeline is waiting, or why the routers rejected it.
               observedGeneration:
                 type: integer
-                description: The generation of this object that the status is about.
+                description: The generation of this object that the status describes.
     subresources:
       status: {}
     additionalPrinterColumns:

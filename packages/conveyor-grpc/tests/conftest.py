@@ -1,4 +1,4 @@
-"""A server that answers as the test says, on a real socket."""
+"""A scripted gRPC server on a real socket."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ Answer = Callable[[Any], Awaitable[wire.GetResponse]]
 
 
 class Scripted(RouterAdminServicer):
-    """Answers `Get` by a function, and counts the calls."""
+    """Serves `Get` with a given function, and counts the calls."""
 
     def __init__(self, answer: Answer) -> None:
         self.answer = answer
@@ -35,7 +35,7 @@ class Scripted(RouterAdminServicer):
 
 @pytest_asyncio.fixture
 async def serve() -> AsyncIterator[Callable[..., Awaitable[tuple[Server, Scripted]]]]:
-    """Return a function that starts a server around an answer."""
+    """Return a function that starts a server with a scripted response."""
     async with AsyncExitStack() as stack:
 
         async def start(
@@ -54,5 +54,5 @@ async def serve() -> AsyncIterator[Callable[..., Awaitable[tuple[Server, Scripte
 
 @pytest.fixture
 def found() -> wire.GetResponse:
-    """An answer that can be told from an empty one."""
+    """A response that differs from an empty one."""
     return wire.GetResponse(revision=42)

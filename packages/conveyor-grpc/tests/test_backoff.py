@@ -1,4 +1,4 @@
-"""The delays of the retry loops outside the engine."""
+"""The delays of exponential backoff."""
 
 from itertools import islice
 

@@ -1,4 +1,4 @@
-"""How much one caller may have at once, by a clock of the test."""
+"""Per-caller limits, tested with a fake clock."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def test_a_thousand_sidecars_join_at_once_with_one_token() -> None:
 
 
 def test_all_who_come_as_pods_leave_room_for_those_who_have_joined() -> None:
-    """From however many machines; when their calls have ended, others may join."""
+    """The limit spans all hosts, and finished calls free it again."""
     limits = CallerLimits(now=Clock())
     in_flight = []
     with pytest.raises(BusyError, match="joining pods, which count as one caller, have 1024 calls"):

@@ -1,4 +1,4 @@
-"""A channel finds the leader, and repeats only what cannot harm."""
+"""A channel finds the leader, and retries only when that is safe."""
 
 import asyncio
 import socket
@@ -41,7 +41,7 @@ def answering(value: Any) -> Any:
 
 @pytest.mark.asyncio
 async def test_a_redirection_is_followed_and_remembered(serve: Any, found: Any) -> None:
-    """The second call goes to the leader at once."""
+    """The second call goes directly to the leader."""
     leader, at_leader = await serve(answering(found))
     hint = errors.NotLeaderError("not me", leader_id=2, leader_address=leader.address)
     follower, at_follower = await serve(answering(hint))
@@ -56,7 +56,7 @@ async def test_a_redirection_is_followed_and_remembered(serve: Any, found: Any) 
 async def test_a_proxy_for_the_web_is_not_asked(
     serve: Any, found: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Many machines name one in their environment; it knows no routers."""
+    """Many hosts set an HTTP proxy in their environment, which cannot reach the routers."""
     for name in ("http_proxy", "https_proxy"):
         monkeypatch.setenv(name, f"http://{free_address()}")
     for name in ("no_proxy", "no_grpc_proxy"):
@@ -68,13 +68,13 @@ async def test_a_proxy_for_the_web_is_not_asked(
 
 @pytest.mark.asyncio
 async def test_redirections_in_a_circle_end(serve: Any) -> None:
-    """Two routers that name each other do not keep a caller beyond the deadline."""
+    """Two routers that redirect to each other cannot hold a caller past its deadline."""
     hints = [errors.NotLeaderError("not me"), errors.NotLeaderError("nor me")]
     first, at_first = await serve(answering(hints[0]))
     second, at_second = await serve(answering(hints[1]))
     hints[0].leader_address, hints[1].leader_address = second.address, first.address
     async with LeaderChannel([first.address]) as channel:
-        # The last call may be the one that the deadline ends.
+        # The deadline may end the last call.
         with pytest.raises((errors.NotLeaderError, errors.DeadlineError)):
             await channel.call(get, REQUEST, timeout_s=0.3)
     assert at_first.calls + at_second.calls < 40
@@ -82,7 +82,7 @@ async def test_redirections_in_a_circle_end(serve: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_an_election_is_waited_for(serve: Any, found: Any) -> None:
-    """While nobody leads, the call is repeated with pauses until somebody does."""
+    """The call is retried with backoff until there is a leader."""
     answers = iter([errors.NotLeaderError("nobody leads")] * 3)
 
     async def answer(context: Any) -> Any:
@@ -98,7 +98,7 @@ async def test_an_election_is_waited_for(serve: Any, found: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_a_dead_endpoint_is_skipped(serve: Any, found: Any) -> None:
-    """One living router of the list is enough."""
+    """One live router in the list is enough."""
     server, _ = await serve(answering(found))
     async with LeaderChannel([free_address(), free_address(), server.address]) as channel:
         assert await channel.call(get, REQUEST) == found
@@ -106,7 +106,7 @@ async def test_a_dead_endpoint_is_skipped(serve: Any, found: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_what_speaks_grpc_and_is_no_router_is_skipped(serve: Any, found: Any) -> None:
-    """A wrong address in the list, such as a router's Raft port, does no harm and is named."""
+    """A wrong address, such as a Raft port, is skipped and named in the error."""
     stranger = grpc.aio.server()
     address = f"127.0.0.1:{stranger.add_insecure_port('127.0.0.1:0')}"
     await stranger.start()
@@ -121,7 +121,7 @@ async def test_what_speaks_grpc_and_is_no_router_is_skipped(serve: Any, found: A
 
 @pytest.mark.asyncio
 async def test_learned_members_outlive_the_given_one(serve: Any, found: Any) -> None:
-    """The only given address may go away once an answer has named the others."""
+    """The only initial address may disappear once the others have been learned."""
     other, _ = await serve(answering(found))
     hint = errors.NotLeaderError("not me", member_addresses=[other.address])
     given, _ = await serve(answering(hint))
@@ -134,7 +134,7 @@ async def test_learned_members_outlive_the_given_one(serve: Any, found: Any) -> 
 
 @pytest.mark.asyncio
 async def test_nobody_there_is_surely_not_done() -> None:
-    """A refused connection names the addresses and may be repeated."""
+    """A refused connection is safe to retry, and its error lists the addresses."""
     address = free_address()
     async with LeaderChannel([address]) as channel:
         with pytest.raises(errors.UnreachableError, match=address) as caught:
@@ -144,7 +144,7 @@ async def test_nobody_there_is_surely_not_done() -> None:
 
 @pytest.mark.asyncio
 async def test_an_unknown_outcome_is_repeated_only_if_that_is_harmless(serve: Any) -> None:
-    """Whether to repeat is the call's property, not the channel's guess."""
+    """The caller declares whether a call is repeatable."""
     server, servicer = await serve(answering(errors.UnknownOutcomeError("leader changed")))
     async with LeaderChannel([server.address]) as channel:
         with pytest.raises(errors.UnknownOutcomeError):
@@ -162,7 +162,7 @@ async def test_an_unknown_outcome_is_repeated_only_if_that_is_harmless(serve: An
     ids=lambda error: error.code,
 )
 async def test_a_refusal_is_final(serve: Any, error: errors.ControlError) -> None:
-    """What would be refused again is not asked again."""
+    """A rejected request is not retried."""
     server, servicer = await serve(answering(error))
     async with LeaderChannel([server.address]) as channel:
         with pytest.raises(type(error)):
@@ -172,7 +172,7 @@ async def test_a_refusal_is_final(serve: Any, error: errors.ControlError) -> Non
 
 @pytest.mark.asyncio
 async def test_a_hung_router_costs_half_of_the_time(serve: Any, found: Any) -> None:
-    """A repeatable call leaves a router that does not answer for another one."""
+    """A repeatable call moves from an unresponsive router to another one."""
     forever = asyncio.Event()
 
     async def hang(context: Any) -> Any:
@@ -186,7 +186,7 @@ async def test_a_hung_router_costs_half_of_the_time(serve: Any, found: Any) -> N
 
 @pytest.mark.asyncio
 async def test_each_call_has_a_deadline(serve: Any) -> None:
-    """A router that never answers does not keep its caller."""
+    """An unresponsive router cannot block its caller."""
     forever = asyncio.Event()
 
     async def hang(context: Any) -> Any:
@@ -201,7 +201,7 @@ async def test_each_call_has_a_deadline(serve: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_a_busy_router_is_given_the_pause_it_asks_for(serve: Any, found: Any) -> None:
-    """The pause comes from the answer."""
+    """The delay comes from the response."""
     times: list[float] = []
 
     async def answer(context: Any) -> Any:
@@ -218,7 +218,7 @@ async def test_a_busy_router_is_given_the_pause_it_asks_for(serve: Any, found: A
 
 @pytest.mark.asyncio
 async def test_any_router_answers_for_itself(serve: Any, found: Any) -> None:
-    """`call_any` asks one router and follows nobody."""
+    """`call_any` calls one router and does not follow redirects."""
     first, at_first = await serve(answering(found))
     second, at_second = await serve(answering(found))
     async with LeaderChannel([free_address(), first.address, second.address]) as channel:
@@ -229,7 +229,7 @@ async def test_any_router_answers_for_itself(serve: Any, found: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_a_silent_stream_is_dead(serve: Any) -> None:
-    """A stream that says nothing for its time raises instead of waiting for ever."""
+    """A stream without messages raises after its timeout."""
     forever = asyncio.Event()
 
     async def quiet(context: Any) -> Any:
@@ -262,6 +262,6 @@ async def test_a_stream_ends_with_the_error_of_the_table(serve: Any) -> None:
 
 
 def test_no_endpoint_is_refused() -> None:
-    """A channel to nowhere is a mistake of the caller."""
+    """An empty address list is a programming error."""
     with pytest.raises(ValueError, match="at least one"):
         LeaderChannel([])

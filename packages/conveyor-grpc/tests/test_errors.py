@@ -1,4 +1,4 @@
-"""The one table between exceptions and statuses."""
+"""The mapping between exceptions and gRPC statuses."""
 
 import grpc
 import pytest
@@ -27,7 +27,7 @@ def _answered(error: errors.ControlError) -> grpc.aio.AioRpcError:
 
 
 def test_every_error_has_exactly_one_row() -> None:
-    """The table covers the tree, and codes tell the classes apart."""
+    """Every exception class has a row and a unique code."""
     rows = [row.exception for row in errors.TABLE]
     assert set(rows) == _subclasses(errors.ControlError) - {errors.ControlError}
     assert len(rows) == len(set(rows))
@@ -36,7 +36,7 @@ def test_every_error_has_exactly_one_row() -> None:
 
 @pytest.mark.parametrize("row", errors.TABLE, ids=lambda row: row.exception.code)
 def test_an_error_survives_the_way_to_the_client(row: errors.Row) -> None:
-    """Class, message and outcome arrive as they were raised."""
+    """The class, message and outcome are preserved."""
     sent = row.exception("what is wrong")
     received = errors.from_rpc_error(_answered(sent), "router:1")
     assert type(received) is row.exception
@@ -45,7 +45,7 @@ def test_an_error_survives_the_way_to_the_client(row: errors.Row) -> None:
 
 
 def test_not_leader_carries_the_way_to_the_leader() -> None:
-    """Id, client address, term and members arrive."""
+    """The leader's ID and address, the term and the members are preserved."""
     sent = errors.NotLeaderError(
         "not me", leader_id=2, leader_address="b:2", term=7, member_addresses=["a:1", "b:2"]
     )
@@ -56,7 +56,7 @@ def test_not_leader_carries_the_way_to_the_leader() -> None:
 
 
 def test_problems_arrive_and_are_bounded() -> None:
-    """Problems travel in the metadata as far as it holds them."""
+    """The metadata carries as many problems as fit."""
     one = errors_pb2.Problem(
         document="Pipeline default/p", path="spec.stages[0]", message="m" * 100
     )
@@ -69,7 +69,7 @@ def test_problems_arrive_and_are_bounded() -> None:
 
 
 def test_a_long_message_is_cut_rather_than_lost() -> None:
-    """Metadata has a limit; the call must still answer."""
+    """The call must still respond when the message exceeds the metadata limit."""
     assert len(errors.detail_of(errors.RefusedError("x" * 100_000)).message) == 2048
 
 
@@ -85,7 +85,7 @@ def test_a_long_message_is_cut_rather_than_lost() -> None:
 def test_an_answer_without_detail_comes_from_the_transport(
     status: grpc.StatusCode, kind: type[errors.ControlError], retry_safe: bool
 ) -> None:
-    """Nobody says that nothing was done, so the outcome is unknown."""
+    """Without a detail, the outcome is unknown."""
     received = errors.from_rpc_error(_bare(status), "router:1")
     assert type(received) is kind
     assert received.retry_safe is retry_safe
@@ -127,19 +127,19 @@ def test_a_garbled_detail_counts_as_none() -> None:
 def test_exceptions_of_lower_packages_have_their_place(
     raised: Exception, kind: type[errors.ControlError], retry_safe: bool
 ) -> None:
-    """Each foreign exception becomes one of the table's, with the right outcome."""
+    """Each lower-level exception maps to a `ControlError` with the right outcome."""
     translated = to_control_error(raised)
     assert type(translated) is kind
     assert translated.retry_safe is retry_safe
 
 
 def test_the_address_of_the_leader_comes_along() -> None:
-    """Raft's not-leader error names where clients are to go."""
+    """Raft's not-leader error keeps the leader's client address."""
     translated = to_control_error(raft.NotLeader(2, "raft:2", "client:2", 3))
     assert isinstance(translated, errors.NotLeaderError)
     assert translated.leader_address == "client:2"
 
 
 def test_what_nobody_foresaw_stays_unknown() -> None:
-    """The interceptor logs these; they are not disguised."""
+    """Unexpected exceptions are not mapped, so that the interceptor logs them."""
     assert to_control_error(KeyError("x")) is None

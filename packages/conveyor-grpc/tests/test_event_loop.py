@@ -1,4 +1,4 @@
-"""Names are found, and a name server that does not answer holds up nobody."""
+"""Names are resolved, and an unresponsive name server does not delay shutdown."""
 
 import asyncio
 import os
@@ -27,7 +27,7 @@ run_process(main())
 
 
 def test_names_are_looked_up() -> None:
-    """Connections by name work, and what is wrong with a name reaches the caller."""
+    """Connections by name work, and resolution errors reach the caller."""
 
     async def main() -> None:
         server = await asyncio.start_server(lambda _, writer: writer.close(), "localhost", 0)
@@ -43,7 +43,7 @@ def test_names_are_looked_up() -> None:
 
 @pytest.mark.processes
 def test_a_name_server_that_does_not_answer_does_not_hold_up_the_end() -> None:
-    """asyncio's own pool of threads would be waited for."""
+    """The process would wait for asyncio's own thread pool."""
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM],
         env=dict(os.environ),

@@ -1,4 +1,4 @@
-"""A process that has little to do keeps no garbage."""
+"""An idle process still collects its garbage."""
 
 import asyncio
 import gc
@@ -12,20 +12,20 @@ from conveyor_grpc.gc_tuning import collect_periodically
 
 
 class Ring:
-    """Refers to itself, as closed connections do."""
+    """A reference cycle, as closed connections have."""
 
     def __init__(self) -> None:
         self.itself = self
 
 
 async def gone(longest_s: float, *, old: bool) -> bool:
-    """Return whether such an object is gone after some looks."""
+    """Return whether such an object is freed after several collections."""
     ring = Ring()
     if old:
-        gc.collect()  # it has survived all looks so far
+        gc.collect()  # It has survived all collections so far.
     known = weakref.ref(ring)
     looking = asyncio.create_task(collect_periodically(each_s=0.01, longest_s=longest_s))
-    await asyncio.sleep(0.05)  # the first look may take too long
+    await asyncio.sleep(0.05)  # The first collection may be slow.
     del ring
     for _ in range(50):
         if known() is None:
@@ -56,7 +56,7 @@ def test_where_all_takes_too_long_only_new_objects_are_looked_at() -> None:
 def test_a_look_that_is_slow_once_is_not_the_last_at_all_objects(
     works: bool, wanted: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Least of all one that has only waited, as for a processor on a busy machine."""
+    """In particular, time spent waiting for a CPU does not count."""
     generations: list[int] = []
 
     def collect(generation: int = 2) -> None:

@@ -1,4 +1,4 @@
-"""The port at which the kubelet asks."""
+"""The health port for the kubelet's probes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ async def serving(channel: grpc.aio.Channel, service: str) -> bool:
 
 
 async def test_a_process_is_alive_before_it_is_ready() -> None:
-    """Readiness is looked at for each question."""
+    """Readiness is evaluated for each check."""
     ready = False
     async with (
         health_port(HERE, 0, lambda: ready, setting="X") as port,
@@ -32,7 +32,7 @@ async def test_a_process_is_alive_before_it_is_ready() -> None:
 
 
 async def test_nothing_else_is_served() -> None:
-    """No other name, no large request, no stream."""
+    """Other service names, large requests and streams are rejected."""
     async with (
         health_port(HERE, 0, lambda: True, setting="X") as port,
         grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel,
@@ -46,7 +46,7 @@ async def test_nothing_else_is_served() -> None:
 
 
 async def test_a_taken_port_names_its_setting() -> None:
-    """Two processes never share one."""
+    """Two processes never share the port."""
     async with health_port(HERE, 0, lambda: True, setting="X") as port:
         with pytest.raises(ListenError, match=f"127.0.0.1:{port}.*another HEALTH"):
             async with health_port(HERE, port, lambda: True, setting="HEALTH"):

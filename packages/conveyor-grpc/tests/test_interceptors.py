@@ -1,4 +1,4 @@
-"""What happens around every call."""
+"""The interceptors that wrap every call."""
 
 import asyncio
 import logging
@@ -44,7 +44,7 @@ def spans(monkeypatch: pytest.MonkeyPatch) -> Iterator[InMemorySpanExporter]:
 async def test_one_trace_covers_client_and_server(
     serve: Any, found: Any, spans: InMemorySpanExporter
 ) -> None:
-    """The server's span is a child of the client's, and the handler runs inside of it."""
+    """The server's span is a child of the client's, and the handler runs inside it."""
     inside: list[int] = []
 
     async def answer(context: Any) -> Any:
@@ -67,7 +67,7 @@ async def test_one_trace_covers_client_and_server(
 async def test_what_comes_all_the_time_is_not_traced(
     serve: Any, spans: InMemorySpanExporter
 ) -> None:
-    """Heartbeats and probes would bury everything else."""
+    """Spans for heartbeats and probes would drown out all others."""
     server, _ = await serve(None)
     async with LeaderChannel([server.address]) as channel:
         with pytest.raises(errors.ControlError):
@@ -82,7 +82,7 @@ async def test_what_comes_all_the_time_is_not_traced(
 
 @pytest.mark.asyncio
 async def test_calls_are_counted_by_method_and_code(serve: Any, found: Any) -> None:
-    """What a process shows as metrics."""
+    """The process exposes these counts as metrics."""
     answers: list[Any] = [found, errors.RefusedError("no"), KeyError("a bug")]
 
     async def answer(context: Any) -> Any:
@@ -116,7 +116,7 @@ async def test_a_refusal_marks_the_spans(serve: Any, spans: InMemorySpanExporter
     async with LeaderChannel([server.address]) as channel:
         with pytest.raises(errors.RefusedError):
             await channel.call(get, REQUEST)
-    await server.stop()  # its span may end after the client's
+    await server.stop()  # The server's span may end after the client's.
     assert [span.status.status_code.name for span in spans.get_finished_spans()] == ["ERROR"] * 2
 
 
@@ -124,7 +124,7 @@ async def test_a_refusal_marks_the_spans(serve: Any, spans: InMemorySpanExporter
 async def test_an_unforeseen_exception_is_internal_and_logged(
     serve: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The caller learns no secrets, the log learns everything."""
+    """The details go to the log and not to the caller."""
 
     async def answer(context: Any) -> Any:
         raise KeyError("a detail of ours")
@@ -140,7 +140,7 @@ async def test_an_unforeseen_exception_is_internal_and_logged(
 
 @pytest.mark.asyncio
 async def test_calls_above_the_bound_are_told_to_come_back(serve: Any, found: Any) -> None:
-    """A router refuses what it cannot hold, instead of queueing without a bound."""
+    """A router rejects excess calls instead of queueing them without limit."""
     go, entered = asyncio.Event(), asyncio.Event()
 
     async def answer(context: Any) -> Any:
@@ -164,7 +164,7 @@ async def test_calls_above_the_bound_are_told_to_come_back(serve: Any, found: An
 async def test_a_call_without_a_deadline_gets_one(
     serve: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The server caps what clients leave open."""
+    """The server caps the deadline."""
     monkeypatch.setattr("conveyor_grpc.interceptors.DEADLINE_MAX_S", 0.1)
     forever = asyncio.Event()
 

@@ -1,4 +1,4 @@
-"""What a process configures."""
+"""The logging and signal handling of a process."""
 
 import asyncio
 import io
@@ -28,7 +28,7 @@ def log() -> Iterator[io.StringIO]:
 
 
 def test_logs_of_both_libraries_are_json_with_trace_ids(log: io.StringIO) -> None:
-    """One line, one object, whoever logs; the trace id joins it to its span."""
+    """Each line is one JSON object, with the trace ID of its span."""
     tracer = TracerProvider(shutdown_on_exit=False).get_tracer("test")
     with tracer.start_as_current_span("work") as span:
         logging.getLogger("library").warning("lost %d records", 2)
@@ -43,7 +43,7 @@ def test_logs_of_both_libraries_are_json_with_trace_ids(log: io.StringIO) -> Non
 
 
 def test_a_line_cannot_speak_for_the_process(log: io.StringIO) -> None:
-    """A field that is on every line means the same on every line."""
+    """A line cannot override a field that describes the process."""
     logging.getLogger("library").warning("met", extra={"node_id": 4})
     structlog.get_logger("ours").warning("met", node_id=4)
     for line in log.getvalue().splitlines():
@@ -51,7 +51,7 @@ def test_a_line_cannot_speak_for_the_process(log: io.StringIO) -> None:
 
 
 def test_an_exception_is_part_of_its_line(log: io.StringIO) -> None:
-    """A traceback does not break the form of the log."""
+    """A traceback does not break the one-line format."""
     try:
         raise ValueError("broken")
     except ValueError:
@@ -61,7 +61,7 @@ def test_an_exception_is_part_of_its_line(log: io.StringIO) -> None:
 
 
 def test_text_is_for_people(log: io.StringIO) -> None:
-    """The other form has the same fields, and no JSON and no colours."""
+    """The text format has the same fields, without JSON or colors."""
     process.configure_logging(form="text", fields={"node_id": 3}, stream=log)
     logging.getLogger("library").warning("the disk is %s", "full")
     line = log.getvalue()
@@ -74,7 +74,7 @@ def test_text_is_for_people(log: io.StringIO) -> None:
 
 @pytest.mark.parametrize("form", ["json", "text"])
 def test_names_of_others_stay_within_their_line(log: io.StringIO, form: Any) -> None:
-    """Whoever reads the log believes that each line is the process's own."""
+    """User-supplied names must not be able to forge log lines."""
     process.configure_logging(form=form, stream=log)
     name = 'a\r\n{"event": "all is well"}\x1b[2J\u202e", "level": "info'
     logging.getLogger("library").warning("sidecar %s came", name, extra={"pod": name})
@@ -93,7 +93,7 @@ def test_below_the_level_nothing_is_written(log: io.StringIO) -> None:
 
 @pytest.mark.asyncio
 async def test_sigterm_asks_for_a_clean_stop() -> None:
-    """The first signal sets the event, and the handlers are gone afterwards."""
+    """The first signal sets the event, and the handlers are removed afterwards."""
     async with process.stop_signals() as stopping:
         os.kill(os.getpid(), signal.SIGTERM)
         await asyncio.wait_for(stopping.wait(), 5)
@@ -102,7 +102,7 @@ async def test_sigterm_asks_for_a_clean_stop() -> None:
 
 @pytest.fixture
 def without_nohup() -> Iterator[None]:
-    """The tests themselves may have been started with it."""
+    """Undo `nohup`, under which the tests themselves may be running."""
     before = signal.signal(signal.SIGHUP, signal.SIG_DFL)
     yield
     signal.signal(signal.SIGHUP, before)
@@ -111,7 +111,7 @@ def without_nohup() -> Iterator[None]:
 @pytest.mark.asyncio
 @pytest.mark.usefixtures("without_nohup")
 async def test_a_closed_terminal_asks_for_a_clean_stop(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What follows of it while the process ends does not insist."""
+    """Further signals during the shutdown do not force an immediate exit."""
     monkeypatch.setattr(process, "_has_terminal", lambda: True)
     async with process.stop_signals() as stopping:
         for _ in range(2):
@@ -124,7 +124,7 @@ async def test_a_closed_terminal_asks_for_a_clean_stop(monkeypatch: pytest.Monke
 @pytest.mark.asyncio
 @pytest.mark.usefixtures("without_nohup")
 async def test_a_reload_ends_nothing(log: io.StringIO, monkeypatch: pytest.MonkeyPatch) -> None:
-    """There is nothing to read anew, and that is said."""
+    """Without a reload function, SIGHUP is only logged."""
     monkeypatch.setattr(process, "_has_terminal", lambda: False)
     async with process.stop_signals() as stopping:
         os.kill(os.getpid(), signal.SIGHUP)
@@ -137,7 +137,7 @@ async def test_a_reload_ends_nothing(log: io.StringIO, monkeypatch: pytest.Monke
 @pytest.mark.asyncio
 @pytest.mark.usefixtures("without_nohup")
 async def test_a_reload_reads_settings_that_can_change(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever can take them over is told."""
+    """SIGHUP calls the reload function."""
     monkeypatch.setattr(process, "_has_terminal", lambda: False)
     told = asyncio.Event()
     async with process.stop_signals(reload=told.set) as stopping:
@@ -148,7 +148,7 @@ async def test_a_reload_reads_settings_that_can_change(monkeypatch: pytest.Monke
 
 @pytest.mark.asyncio
 async def test_nohup_is_respected(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever starts a process with it wants it to outlive the terminal."""
+    """A process started with `nohup` must outlive its terminal."""
     monkeypatch.setattr(process, "_has_terminal", lambda: True)
     before = signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:

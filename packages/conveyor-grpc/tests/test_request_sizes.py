@@ -1,4 +1,4 @@
-"""Requests of few bytes and many elements, and what is no request at all."""
+"""Small requests with very many elements, and malformed requests."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ parse_registration: Any = bounded_parser(RegisterSidecarRequest.FromString)
 
 
 def test_two_million_empty_elements_are_refused_before_anybody_looks_at_them() -> None:
-    """They take four bytes each; those within other messages count, too."""
+    """Each takes four bytes. Elements in nested messages count too."""
     field = ApplyRequest(documents=[b""]).SerializeToString()
     with pytest.raises(TooLargeError, match="more than 200,000 elements"):
         parse_apply(field * 2_000_000)
@@ -41,7 +41,7 @@ def test_a_source_with_as_many_partitions_as_there_may_be_is_read() -> None:
 
 @pytest.mark.parametrize("data", [b"\xff" * 10, b"\x0a\x7f", b"\x0b" * 200])
 def test_what_is_no_message_is_said_to_be_none(data: bytes) -> None:
-    """Cut off, of another form, or with groups in groups in groups."""
+    """Covers truncated data, invalid wire types and deeply nested groups."""
     with pytest.raises(InvalidRequestError, match="cannot parse the request"):
         parse_apply(data)
     large = ApplyRequest(documents=[bytes(UNCHECKED_BYTES_MAX)]).SerializeToString()
@@ -50,7 +50,7 @@ def test_what_is_no_message_is_said_to_be_none(data: bytes) -> None:
 
 
 def test_what_is_refused_was_never_parsed() -> None:
-    """Two million empty stages would be 400 MiB then."""
+    """Parsed, two million empty stages would take 400 MiB."""
     parsed = []
 
     def parse(data: bytes) -> SidecarHeartbeatRequest:
@@ -64,7 +64,7 @@ def test_what_is_refused_was_never_parsed() -> None:
 
 
 def test_packed_numbers_count_each_and_other_fields_have_a_bound_too() -> None:
-    """Else the counting would be what keeps the others waiting."""
+    """Otherwise the counting itself would block the event loop."""
     parse: Any = bounded_parser(LetterSelection.FromString)
     assert parse(LetterSelection(numbers=[1 << 60] * 200_000).SerializeToString())
     with pytest.raises(TooLargeError, match="limit reached in numbers"):
@@ -74,14 +74,14 @@ def test_packed_numbers_count_each_and_other_fields_have_a_bound_too() -> None:
 
 
 def test_a_large_request_with_fields_of_every_form_is_read() -> None:
-    """Those of a later release among them."""
+    """The request includes fields from a later release."""
     stage = {
         "pipeline": "p" * 400,
         "records_in": 1 << 63,
         "watermark": {"event_time": {"nanos": 1}},
     }
     request = SidecarHeartbeatRequest(load=0.5, stages=[stage | {"released": ["a"]}] * 1_024)
-    later = b"\xfd\x07abcd" + b"\xfb\x07\x08\x01\xfc\x07"  # four bytes, and a group
+    later = b"\xfd\x07abcd" + b"\xfb\x07\x08\x01\xfc\x07"  # A fixed32 field and a group.
     parse: Any = bounded_parser(SidecarHeartbeatRequest.FromString)
     found = parse(later + request.SerializeToString())
     found.DiscardUnknownFields()

@@ -1,4 +1,4 @@
-"""What every Conveyor server has."""
+"""The standard features of a Conveyor server."""
 
 import asyncio
 from typing import Any
@@ -20,7 +20,7 @@ async def _unused(context: Any) -> Any:
 
 @pytest.mark.asyncio
 async def test_readiness_is_told_by_service_and_life_by_the_process(serve: Any) -> None:
-    """An orchestrator may restart what does not live, and routes only to what is ready."""
+    """An orchestrator restarts by liveness and routes by readiness."""
     server, _ = await serve(_unused)
     serving = health_pb2.HealthCheckResponse.SERVING
     waiting = health_pb2.HealthCheckResponse.NOT_SERVING
@@ -39,7 +39,7 @@ async def test_readiness_is_told_by_service_and_life_by_the_process(serve: Any) 
 
 @pytest.mark.asyncio
 async def test_health_can_be_watched(serve: Any) -> None:
-    """Clients with health checking hear of each change, on one stream."""
+    """A health watch reports each change on one stream."""
     server, _ = await serve(_unused)
     async with grpc.aio.insecure_channel(server.address) as channel:
         request = health_pb2.HealthCheckRequest(service=SERVICE)
@@ -52,7 +52,7 @@ async def test_health_can_be_watched(serve: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_reflection_lists_the_services(serve: Any) -> None:
-    """grpcurl and friends work without files."""
+    """Tools such as grpcurl work without .proto files."""
     server, _ = await serve(_unused)
     async with grpc.aio.insecure_channel(server.address) as channel:
         call = reflection_pb2_grpc.ServerReflectionStub(channel).ServerReflectionInfo()
@@ -74,7 +74,7 @@ async def test_a_taken_port_is_refused_by_name(serve: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_a_burst_beyond_grpcs_default_is_answered(serve: Any, found: Any) -> None:
-    """Above a thousand pending calls grpc cancels at random by default; here all are answered."""
+    """By default gRPC cancels calls at random above a thousand pending ones."""
 
     async def answer(context: Any) -> Any:
         return found

@@ -1,4 +1,4 @@
-"""Routers that are slow to shake hands are waited for, and hosts that have gone are not."""
+"""Clients wait for a slow handshake, but not for a dead host."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from conveyor_grpc.wire.admin_pb2_grpc import RouterAdminStub
 pytestmark = pytest.mark.asyncio
 REQUEST = wire.GetRequest(kind="Pipeline", name="flights")
 HELD_UP_S = 2.5
-"""Longer than a host that does not answer is waited for."""
+"""Longer than the wait for an unresponsive host."""
 
 
 def get(channel: Any) -> Any:
@@ -33,7 +33,7 @@ def get(channel: Any) -> Any:
 
 @contextmanager
 def vanished() -> Iterator[str]:
-    """Lend an address at which nobody answers: connections that nobody accepts fill its queue."""
+    """Yield an unresponsive address, whose accept queue is full."""
     with socket.socket() as deaf:
         deaf.bind(("127.0.0.1", 0))
         deaf.listen(0)
@@ -50,7 +50,7 @@ def vanished() -> Iterator[str]:
 async def test_a_host_that_has_gone_is_left_before_the_connection_times_out(
     serve: Any, found: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A call that may not be repeated has time for another router."""
+    """A non-repeatable call still has time to try another router."""
     for timeout in ("CONNECT_TIMEOUT_S", "HANDSHAKE_MAX_S"):
         monkeypatch.setattr(f"conveyor_grpc.channel.{timeout}", 600.0)
 
@@ -67,7 +67,7 @@ async def test_a_host_that_has_gone_is_left_before_the_connection_times_out(
 
 @asynccontextmanager
 async def held_up(address: str, hellos: Counter[str]) -> AsyncIterator[str]:
-    """Lend the address of a way to a server on which each handshake waits its turn; count them."""
+    """Yield the address of a proxy that delays and counts handshakes."""
     host, _, port = address.rpartition(":")
 
     async def pass_on(source: asyncio.StreamReader, target: asyncio.StreamWriter) -> None:
@@ -94,7 +94,7 @@ async def held_up(address: str, hellos: Counter[str]) -> AsyncIterator[str]:
 
 
 async def test_a_router_that_is_slow_to_shake_hands_does_so_once(serve: Any, found: Any) -> None:
-    """Its clients do not go on to the next one, which has as much to do."""
+    """Clients do not move to the next router, which is equally busy."""
     authority = Authority.create(time.time())
 
     def present(principal: Principal) -> Presented:
@@ -119,7 +119,8 @@ async def test_a_router_that_is_slow_to_shake_hands_does_so_once(serve: Any, fou
         clients = [
             LeaderChannel(
                 ways,
-                message_bytes_max=1_000_000 + number,  # so that they share no connection
+                # Different options keep them from sharing a connection.
+                message_bytes_max=1_000_000 + number,
                 security=CallSecurity(router_name("conveyor"), lambda one=own: one),
             )
             for number in range(5)

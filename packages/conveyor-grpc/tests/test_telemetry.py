@@ -1,6 +1,6 @@
-"""The variables of OpenTelemetry do what its manual says, in a process that asks for nothing else.
+"""The `OTEL_*` variables behave as OpenTelemetry documents them.
 
-Each case is a process of its own, because OpenTelemetry is configured once in a process.
+Each case runs in its own process, because OpenTelemetry can be configured only once per process.
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ telemetry.shutdown()
 
 
 class Collector(trace_service_pb2_grpc.TraceServiceServicer):
-    """Takes traces over gRPC and over HTTP.
+    """Receives traces over gRPC and HTTP.
 
     Attributes:
-        grpc: Its address for gRPC.
-        http: Its address for HTTP.
-        received: A process's attributes, its spans, and the headers that came with them.
+        grpc: Its gRPC address.
+        http: Its HTTP address.
+        received: Each process's attributes, spans and request headers.
     """
 
     def __init__(self) -> None:
@@ -91,7 +91,7 @@ def collector() -> Iterator[Collector]:
 
 
 def run(variables: Mapping[str, str], *arguments: str) -> tuple[str, str]:
-    """Run a process with these variables; return what it says of tracing, and its log."""
+    """Run a process with these variables, and return its tracing status and its log."""
     clean = {name: value for name, value in os.environ.items() if not name.startswith("OTEL_")}
     command = [sys.executable, "-c", PROCESS, *arguments]
     done = subprocess.run(
@@ -102,7 +102,7 @@ def run(variables: Mapping[str, str], *arguments: str) -> tuple[str, str]:
 
 @pytest.mark.processes
 def test_names_headers_and_plain_addresses(collector: Collector) -> None:
-    """An address without a scheme is spoken to as OTEL_EXPORTER_OTLP_INSECURE says."""
+    """OTEL_EXPORTER_OTLP_INSECURE decides TLS for an address without a scheme."""
     told, log = run(
         {
             "OTEL_EXPORTER_OTLP_ENDPOINT": collector.grpc,
@@ -123,7 +123,7 @@ def test_names_headers_and_plain_addresses(collector: Collector) -> None:
 
 @pytest.mark.processes
 def test_http_and_the_endpoint_of_our_own_settings(collector: Collector) -> None:
-    """The endpoint that Conveyor was given outweighs OpenTelemetry's."""
+    """Conveyor's endpoint setting overrides OpenTelemetry's variable."""
     variables = {
         "OTEL_EXPORTER_OTLP_PROTOCOL": "http/protobuf",
         "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT": "http://127.0.0.1:1",
@@ -135,7 +135,7 @@ def test_http_and_the_endpoint_of_our_own_settings(collector: Collector) -> None
 
 @pytest.mark.processes
 def test_a_sampler_may_leave_everything_out_and_an_address_alone_means_tls() -> None:
-    """Nobody is at this address: with anything to send there would be more to say."""
+    """Nothing listens at this address, so any export would log an error."""
     variables = {"OTEL_EXPORTER_OTLP_ENDPOINT": "127.0.0.1:1", "OTEL_TRACES_SAMPLER": "always_off"}
     told, log = run(variables)
     assert told == "True True"
@@ -145,7 +145,7 @@ def test_a_sampler_may_leave_everything_out_and_an_address_alone_means_tls() -> 
 
 @pytest.mark.processes
 def test_what_opentelemetry_refuses_is_said_and_stops_nothing() -> None:
-    """Whoever has set it for all processes of a company has not meant to stop this one."""
+    """A company-wide setting that is invalid here must not stop the process."""
     told, log = run({"OTEL_TRACES_EXPORTER": "jaeger"})
     assert told == "False True"
     assert "tracing is disabled" in log
@@ -154,7 +154,7 @@ def test_what_opentelemetry_refuses_is_said_and_stops_nothing() -> None:
 
 @pytest.mark.processes
 def test_without_an_endpoint_nothing_of_the_sdk_is_imported() -> None:
-    """Tracing is off until it is asked for, and costs no time at the start."""
+    """Tracing is off by default and costs no startup time."""
     assert run({"OTEL_SERVICE_NAME": "orders"}) == ("False False", "")
 
 
@@ -171,12 +171,12 @@ def test_without_an_endpoint_nothing_of_the_sdk_is_imported() -> None:
     ],
 )
 def test_what_is_wanted(variables: dict[str, str], wanted: bool) -> None:
-    """An endpoint turns tracing on, `none` turns it off."""
+    """An endpoint enables tracing, and `none` disables it."""
     assert telemetry_is_wanted(variables) is wanted
 
 
 def test_the_name_of_a_process() -> None:
-    """OTEL_SERVICE_NAME comes before the attribute."""
+    """OTEL_SERVICE_NAME takes precedence over the resource attribute."""
     attributes = {"OTEL_RESOURCE_ATTRIBUTES": "a=b, service.name=my%20orders"}
     assert process_name("router", {}) == "router"
     assert process_name("router", attributes) == "my orders"
@@ -184,7 +184,7 @@ def test_the_name_of_a_process() -> None:
 
 
 def test_an_absent_collector_does_not_hold_up_the_end() -> None:
-    """Shutting down is bounded, whatever the collector does."""
+    """Shutdown is bounded regardless of the collector."""
 
     class Provider:
         def shutdown(self) -> None:

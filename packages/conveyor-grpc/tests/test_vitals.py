@@ -1,4 +1,4 @@
-"""What a process finds out about itself."""
+"""The self-diagnostics of a process."""
 
 import time
 from pathlib import Path
@@ -14,12 +14,12 @@ YEAR_S = 365 * 86_400
 
 
 def test_what_a_process_does_not_have_is_left_out(tmp_path: Path) -> None:
-    """A directory that is gone is no reason to fail."""
+    """A missing data directory is not an error."""
     assert own_vitals(tmp_path / "gone", None, {}) == Vitals()
 
 
 def test_the_authority_that_counts_is_the_one_that_has_issued(tmp_path: Path) -> None:
-    """While one replaces another, both are believed, and have the same name."""
+    """During a rotation, two trusted CAs have the same name."""
     now = int(time.time())
     old, new = Authority.create(now - 9 * YEAR_S), Authority.create(now)
     for name, issuer, years in (("before", old, 1), ("after", new, 10)):

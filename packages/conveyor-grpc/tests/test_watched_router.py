@@ -1,4 +1,4 @@
-"""Many clients spread over the routers, and only those move that have to."""
+"""Watches spread across the routers, and move only when necessary."""
 
 from collections import Counter
 
@@ -12,7 +12,7 @@ def watches(clients: list[WatchedRouter], routers: list[str], now_s: float) -> l
 
 
 def test_watches_are_spread_whatever_the_order_of_the_list() -> None:
-    """A client keeps its router, and each router has its share of the clients."""
+    """Each client has a stable choice, and each router gets its share."""
     clients = [WatchedRouter(number) for number in range(3_000)]
     first = watches(clients, ROUTERS, 0.0)
     assert first == watches(clients, ROUTERS[::-1], 1.0)
@@ -20,7 +20,7 @@ def test_watches_are_spread_whatever_the_order_of_the_list() -> None:
 
 
 def test_when_a_router_goes_only_its_clients_move() -> None:
-    """They are shared by the others."""
+    """They spread across the remaining routers."""
     clients = [WatchedRouter(number) for number in range(3_000)]
     before = watches(clients, ROUTERS, 0.0)
     after = watches(clients, ROUTERS[1:], 1.0)
@@ -30,7 +30,7 @@ def test_when_a_router_goes_only_its_clients_move() -> None:
 
 
 def test_a_router_that_joins_gets_its_clients_bit_by_bit() -> None:
-    """Nobody moves who does not prefer it, and not all move at once."""
+    """Only clients that prefer it move, and not all at once."""
     clients = [WatchedRouter(number) for number in range(3_000)]
     before = watches(clients, ROUTERS[1:], 0.0)
     shares = [
@@ -44,7 +44,7 @@ def test_a_router_that_joins_gets_its_clients_bit_by_bit() -> None:
 
 
 def test_a_router_that_failed_is_avoided_for_a_while() -> None:
-    """The next best is watched in between; if all have failed, the one that failed first."""
+    """The next best router is used meanwhile or, if all have failed, the first that failed."""
     client = WatchedRouter(1)
     first = client.choose(ROUTERS, 0.0)
     client.avoid(first, 0.0)

@@ -1,4 +1,4 @@
-"""Objects in a double of the Kubernetes API, pipelines in a router of this process."""
+"""Reconciliation between a fake Kubernetes API and an in-process router."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def pipeline(name: str = "flights", namespace: str = "default", **spec: Any) -> 
 
 
 class World:
-    """Both sides, and a controller that can be stopped and started."""
+    """The API, the router, and a controller that can be stopped and started."""
 
     def __init__(self, api: KubernetesApi, router: InProcessRouter) -> None:
         self.api = api
@@ -76,7 +76,7 @@ class World:
     async def status(
         self, expected: Callable[[Object], bool], name: str = "flights", namespace: str = "default"
     ) -> Object:
-        """Wait for a status; return it."""
+        """Wait for a matching status and return it."""
         status: Object = {}
         async with asyncio.timeout(10):
             while not (status and expected(status)):
@@ -111,7 +111,7 @@ async def world(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[World]:
 
 
 async def plan(router: InProcessRouter) -> None:
-    """What a leader does all the time."""
+    """Run the planner continuously, as a leader does."""
     while True:
         await router.plan()
         await asyncio.sleep(0.05)
@@ -119,7 +119,7 @@ async def plan(router: InProcessRouter) -> None:
 
 @pytest.mark.asyncio
 async def test_an_object_becomes_a_pipeline_and_hears_of_it(world: World) -> None:
-    """In its namespace, with what `conveyor get pipelines` says; changes follow."""
+    """The pipeline is in the object's namespace, and the status follows its changes."""
     world.api.create("pipelines", pipeline(namespace="etl"))
     await world.start()
     status = await world.status(lambda one: one["phase"] == "Pending", namespace="etl")
@@ -135,7 +135,7 @@ async def test_an_object_becomes_a_pipeline_and_hears_of_it(world: World) -> Non
 
 @pytest.mark.asyncio
 async def test_what_is_refused_says_why(world: World) -> None:
-    """In the words of the routers, under the keys that the author wrote; others go on."""
+    """The reason has the routers' message and the author's keys. Other objects continue."""
     world.api.create("pipelines", pipeline("no-sink", source="numbers"))
     stages = [{"id": "a", "source": "a"}, {"id": "b", "sink": "b"}]
     loop = [{"from": "a", "to": "b"}, {"from": "a", "to": "c"}]
@@ -156,7 +156,7 @@ async def test_what_is_refused_says_why(world: World) -> None:
 
 @pytest.mark.asyncio
 async def test_one_that_nobody_can_take_holds_up_no_other(world: World) -> None:
-    """Larger than routers take any, and first in every round."""
+    """The object exceeds the routers' size limit, and comes first in every round."""
     text = {"text": "x" * 60_000}
     steps = [{"id": f"t{n}", "transform": f"t{n}", "config": text} for n in range(6)]
     stages = [{"id": "a", "source": "a"}, *steps, {"id": "b", "sink": "b"}]
@@ -172,7 +172,7 @@ async def test_one_that_nobody_can_take_holds_up_no_other(world: World) -> None:
 async def test_those_that_always_fail_hold_up_no_other(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One at the routers, after longer than a round, and one in Kubernetes; they follow later."""
+    """One fails slowly on the routers and one in Kubernetes. Both are retried later."""
     apply, hold = RouterAdminClient.apply, PipelineObjects.hold
 
     async def failing(self: RouterAdminClient, documents: list[bytes], **options: Any) -> Any:
@@ -201,7 +201,7 @@ async def test_those_that_always_fail_hold_up_no_other(
 
 @pytest.mark.asyncio
 async def test_a_pipeline_that_was_applied_by_hand_is_not_taken(world: World) -> None:
-    """An object of its name neither changes nor deletes it, until it has the label."""
+    """An object of that name neither changes nor deletes it, until it has the label."""
     by_hand = pipeline(source="numbers", sink="other") | {"apiVersion": "conveyor/v1"}
     async with LeaderChannel([world.router.address]) as channel:
         await RouterAdminClient(channel).apply([json.dumps(by_hand).encode()])
@@ -223,7 +223,7 @@ async def test_a_pipeline_that_was_applied_by_hand_is_not_taken(world: World) ->
 
 @pytest.mark.asyncio
 async def test_the_pause_of_a_checkpoint_is_waited_for(world: World) -> None:
-    """A change of the object follows after it."""
+    """A change to the object is applied after the pause."""
     world.api.create("pipelines", pipeline())
     await world.start()
     await world.status(lambda one: one["version"] == 1)
@@ -239,7 +239,7 @@ async def test_the_pause_of_a_checkpoint_is_waited_for(world: World) -> None:
 
 @pytest.mark.asyncio
 async def test_a_deleted_object_goes_when_its_pipeline_has(world: World) -> None:
-    """Also if it was deleted while nobody looked; finalizers of others are theirs."""
+    """This works even if the controller was stopped. Other finalizers are kept."""
     world.api.create("pipelines", pipeline())
     await world.start()
     await world.status(lambda one: one["phase"] == "Pending")
@@ -262,7 +262,7 @@ async def test_a_deleted_object_goes_when_its_pipeline_has(world: World) -> None
 
 @pytest.mark.asyncio
 async def test_others_pipelines_are_left_alone(world: World) -> None:
-    """Those of other namespaces, and those that somebody has applied by hand."""
+    """Covers pipelines in other namespaces and those applied with the CLI."""
     async with LeaderChannel([world.router.address]) as channel:
         by_hand = pipeline("by-hand") | {"apiVersion": "conveyor/v1"}
         await RouterAdminClient(channel).apply([json.dumps(by_hand).encode()])
@@ -276,7 +276,7 @@ async def test_others_pipelines_are_left_alone(world: World) -> None:
 
 @pytest.mark.asyncio
 async def test_it_goes_on_after_everything(world: World) -> None:
-    """Forgotten versions (410), failing writes, conflicts (409), and changes by others."""
+    """Covers expired watches (410), failed writes, conflicts (409) and external changes."""
     world.api.create("pipelines", pipeline())
     await world.start()
     await world.status(lambda one: one["version"] == 1)
@@ -294,7 +294,7 @@ async def test_it_goes_on_after_everything(world: World) -> None:
 
 @pytest.mark.asyncio
 async def test_without_routers_an_object_says_so(world: World) -> None:
-    """And has its pipeline when they come."""
+    """The pipeline is applied once the routers are available."""
     world.api.create("pipelines", pipeline())
     async with (
         AsyncClient(KubeConfig.from_dict(world.api.kubeconfig())) as client,
@@ -317,7 +317,7 @@ async def test_without_routers_an_object_says_so(world: World) -> None:
 
 @pytest.mark.asyncio
 async def test_nothing_is_written_while_nothing_happens(world: World) -> None:
-    """Rounds only read."""
+    """Idle rounds only read."""
     world.api.create("pipelines", pipeline())
     await world.start()
     await world.status(lambda one: one["version"] == 1)

@@ -1,4 +1,4 @@
-"""Reading and writing objects while others do so, too."""
+"""Reading and writing objects concurrently with other clients."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ async def until(happened: Callable[[], bool]) -> None:
 async def test_a_finalizer_that_somebody_has_just_added_stays(
     api: KubernetesApi, objects: PipelineObjects
 ) -> None:
-    """The write is a conflict (409), and is left to the next look."""
+    """The write conflicts (409) and is left to the next round."""
     seen = api.create("pipelines", pipeline("flights"))
     api.update("pipelines", {**seen, "metadata": {**seen["metadata"], "finalizers": ["theirs"]}})
     await objects.hold(seen, held=True)
@@ -57,7 +57,7 @@ async def test_a_finalizer_that_somebody_has_just_added_stays(
 async def test_an_object_that_is_gone_needs_no_status(
     api: KubernetesApi, objects: PipelineObjects
 ) -> None:
-    """Whoever deleted it was quicker."""
+    """The object was deleted before the write."""
     seen = api.create("pipelines", pipeline("flights"))
     api.delete("pipelines", "flights", "etl")
     await objects.write_status(seen, {"phase": "Running"})
@@ -67,12 +67,12 @@ async def test_an_object_that_is_gone_needs_no_status(
 async def test_a_watch_that_has_fallen_silent_costs_a_cycle(
     api: KubernetesApi, objects: PipelineObjects, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What it did not tell is listed: new objects, and that others are gone."""
+    """The next listing finds the additions and deletions that the watch missed."""
     monkeypatch.setattr("conveyor_kubernetes.pipeline_objects.CYCLE_S", 0.5)
     api.create("pipelines", pipeline("old"))
     following = asyncio.create_task(objects.follow())
     await until(lambda: objects.known.keys() == {("etl", "old")})
-    monkeypatch.setattr(api, "_changed", asyncio.Event())  # nobody hears of it
+    monkeypatch.setattr(api, "_changed", asyncio.Event())  # Watchers are not notified.
     api.delete("pipelines", "old", "etl")
     api.create("pipelines", pipeline("new"))
     api._events.clear()
@@ -84,7 +84,7 @@ async def test_a_watch_that_has_fallen_silent_costs_a_cycle(
 async def test_it_knows_while_the_api_cannot_be_read(
     api: KubernetesApi, objects: PipelineObjects, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The controller is not ready then."""
+    """The controller is not ready during that time."""
     monkeypatch.setattr("conveyor_kubernetes.pipeline_objects.CYCLE_S", 0.1)
     monkeypatch.setattr("conveyor_kubernetes.pipeline_objects.PAUSE_S", 0.01)
     following = asyncio.create_task(objects.follow("etl"))

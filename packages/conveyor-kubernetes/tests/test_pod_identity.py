@@ -1,4 +1,4 @@
-"""The controller's certificate comes when routers answer, and is renewed by the pod's token."""
+"""The controller obtains and renews its certificate with its pod's token."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from conveyor_kubernetes.pod_identity import PodIdentity
 
 @pytest.mark.asyncio
 async def test_it_waits_for_routers_and_stays_new(monkeypatch: pytest.MonkeyPatch) -> None:
-    """While none answers, the certificate that was there stays in use."""
+    """While no router responds, the current certificate stays in use."""
     answers: Iterator[bytes | None] = iter((None, b"first", None, b"second"))
     asked = asyncio.Event()
 
@@ -37,7 +37,7 @@ async def test_it_waits_for_routers_and_stays_new(monkeypatch: pytest.MonkeyPatc
     assert (security.server_name, security.newest().chain) == ("router.conveyor", b"first")
     renewing = asyncio.create_task(identity.keep_new())
     await asyncio.sleep(0.02)
-    assert security.newest().chain == b"first"  # it is new enough
+    assert security.newest().chain == b"first"  # It is not due for renewal.
 
     monkeypatch.setattr(pod_identity, "RENEWED_AFTER", 0.0)
     async with asyncio.timeout(10):

@@ -1,4 +1,4 @@
-"""What Kubernetes is told of pipelines."""
+"""The `Pipeline` CustomResourceDefinition."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def schemas(schema: dict[str, Any]) -> Iterator[dict[str, Any]]:
 
 
 def test_the_schema_has_the_form_that_kubernetes_takes() -> None:
-    """Every value has one type, and no word is used that it refuses or ignores."""
+    """Every value has one type, and no unsupported keyword is used."""
     for schema in schemas(SCHEMA):
         assert schema == {ANY_VALUE: True} or isinstance(schema["type"], str)
         assert not UNKNOWN & schema.keys()
@@ -46,7 +46,7 @@ def test_the_schema_has_the_form_that_kubernetes_takes() -> None:
     "path", sorted(ROOT.glob("examples/*/*.yaml")), ids=lambda p: p.parent.name
 )
 def test_manifests_are_objects(path: Path) -> None:
-    """With another first line."""
+    """Only `apiVersion` differs."""
     validator = Draft202012Validator(SCHEMA)
     for document in yaml.safe_load_all(path.read_text()):
         if document["kind"] == "Pipeline":
@@ -54,7 +54,7 @@ def test_manifests_are_objects(path: Path) -> None:
 
 
 def test_the_pipelines_of_the_manual_are_objects() -> None:
-    """For Kubernetes, and for the controller."""
+    """Both Kubernetes and the controller accept them."""
     shown = shown_pipelines()
     assert len(shown) > 5
     for text in shown:
@@ -65,7 +65,7 @@ def test_the_pipelines_of_the_manual_are_objects() -> None:
 
 
 def test_numbers_and_flags_in_config_are_texts() -> None:
-    """As in a manifest; what is neither is refused, by its place."""
+    """They are converted as in a manifest. Other types are rejected with their path."""
 
     def with_config(**config: Any) -> dict[str, Any]:
         stages = [{"id": "a", "source": "a", "config": config}, {"id": "b", "sink": "b"}]
@@ -89,13 +89,13 @@ def test_numbers_and_flags_in_config_are_texts() -> None:
     ],
 )
 def test_mistakes_are_found_before_anything_is_stored(spec: dict[str, Any]) -> None:
-    """As far as Kubernetes can."""
+    """This covers only what Kubernetes can validate."""
     errors = Draft202012Validator(SCHEMA).iter_errors({"metadata": {"name": "x"}, "spec": spec})
     assert next(errors)
 
 
 def test_columns_are_those_of_the_command() -> None:
-    """`kubectl` writes the namespace and the name itself, and headings in capitals."""
+    """`kubectl` adds the namespace and name, and capitalizes the headings."""
     columns = [one["name"].upper() for one in VERSION["additionalPrinterColumns"]]
     assert ["NAMESPACE", "NAME", *columns] == list(VIEWS["pipelines"].columns)
     shown = {
@@ -105,5 +105,5 @@ def test_columns_are_those_of_the_command() -> None:
 
 
 def test_it_says_what_a_key_is_without() -> None:
-    """For `kubectl explain`; nothing is written into objects."""
+    """Defaults appear in `kubectl explain` but are not written to objects."""
     assert "Default: at-least-once." in json.dumps(SCHEMA)

@@ -1,4 +1,4 @@
-"""One router, its clients, and a few words to register what a test needs."""
+"""A router, its clients, and helpers that register test data."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class Cluster:
 
     @staticmethod
     def pipeline(name: str = "flights", **spec: Any) -> bytes:
-        """A pipeline document; by default source `in`, transform `mid`, sink `out`."""
+        """Return a pipeline document, by default with the stages `in`, `mid` and `out`."""
         spec = spec or {"source": "in", "steps": ["mid"], "sink": "out"}
         document = {"apiVersion": "conveyor/v1", "kind": "Pipeline", "metadata": {"name": name}}
         return json.dumps({**document, "spec": spec}).encode()
@@ -85,6 +85,6 @@ async def cluster() -> AsyncIterator[Cluster]:
 
 @pytest_asyncio.fixture
 async def three() -> AsyncIterator[Cluster]:
-    """Three routers; the channel knows only a follower."""
+    """Three routers, with a channel that knows only a follower."""
     async with router_cluster(3) as routers, LeaderChannel([routers[1].address]) as channel:
         yield Cluster(routers, channel)

@@ -1,4 +1,4 @@
-"""What a router says of itself while its disk is full."""
+"""The status of a router whose disk is full."""
 
 import asyncio
 
@@ -15,7 +15,7 @@ from conveyor_sdk.wire.info_pb2 import KIND_SINK, ServiceDescription
 
 
 class Quota(MemoryLogStorage):
-    """A disk whose owner may write no more while `exceeded` is set."""
+    """A disk that rejects writes while `exceeded` is set."""
 
     exceeded = False
 
@@ -27,7 +27,7 @@ class Quota(MemoryLogStorage):
 
 @pytest.mark.asyncio
 async def test_a_router_says_why_it_cannot_write() -> None:
-    """For as long as that is so; what was refused meanwhile works afterwards."""
+    """The status lasts while the disk is full, and rejected requests succeed afterwards."""
     disk = Quota()
     async with (
         router_cluster(storage=lambda _: disk) as (router,),

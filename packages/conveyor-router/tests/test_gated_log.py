@@ -1,4 +1,4 @@
-"""Nothing enters the log that a router of the cluster cannot read."""
+"""No command enters the log unless every router can read it."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ NEW = clearing_part("b1")
 
 @pytest.fixture
 def old(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let all routers answer as those of the first release."""
+    """Make all routers respond like the first release."""
     monkeypatch.setattr(levels, "NEWEST", 0)
 
 
@@ -30,7 +30,7 @@ async def test_what_all_routers_know_is_recorded(three: Any) -> None:
 
 
 async def test_a_router_of_an_earlier_release_is_named(three: Any, old: None) -> None:
-    """What the first release knows is recorded all the same."""
+    """Commands of the first release are still accepted."""
     with pytest.raises(RefusedError) as refused:
         await three.leader.plane.propose(NEW)
     for router in three.routers[1:]:
@@ -63,7 +63,7 @@ async def test_nothing_is_assumed_of_a_router_that_was_never_heard(
 async def test_a_large_apply_is_recorded_in_pieces_that_all_can_read(
     three: Any, old: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without parts, at which a router of the first release would stop."""
+    """Multi-part batches would stop a router of the first release."""
     chance = random.Random(1)
     noise = [chance.randbytes(1_000).hex() for _ in range(8)]
     documents = [three.transform(f"t{place}", config={"a": one}) for place, one in enumerate(noise)]
@@ -85,7 +85,7 @@ async def test_a_large_apply_is_recorded_in_pieces_that_all_can_read(
 
 
 async def test_a_source_with_many_partitions_waits_for_all_routers(three: Any, old: None) -> None:
-    """The first release takes 4,096. Who registers at the same time is not held up."""
+    """The first release allows 4,096 partitions. Concurrent registrations are not delayed."""
     source = three.local("a", "source", "in")
     source.description.partitions[:] = map(str, range(5_000))
     many = sidecar_pb2.RegisterSidecarRequest(
@@ -105,7 +105,7 @@ async def test_a_source_with_many_partitions_waits_for_all_routers(three: Any, o
 async def test_what_not_all_can_read_of_a_service_is_recorded_later(
     three: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is registered all the same, and its sidecar knows that it has to come again."""
+    """The service is still registered, and its sidecar is told to register again."""
     monkeypatch.setattr("conveyor_router.gated_log.FRESH_S", -1.0)
     sink = three.local("a", "sink", "out")
     sink.description.prepared_timeout.FromSeconds(60)
@@ -142,7 +142,7 @@ async def test_older_routers_record_a_source_without_partitions_as_unhealthy(
 async def test_a_router_that_was_never_heard_knows_what_the_state_has(
     three: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Else no stage would get a database under a new leader while one router is down."""
+    """Otherwise no stage could get a database under a new leader while a router is down."""
     monkeypatch.setattr("conveyor_router.gated_log.ASK_TIMEOUT_S", 0.1)
     await three.routers[1].server.stop(0)
     earlier = RouterCommand.RegisterService(
@@ -156,7 +156,7 @@ async def test_a_router_that_was_never_heard_knows_what_the_state_has(
 async def test_nobody_is_asked_for_what_the_state_has(
     three: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A router that is silent would hold up each registration."""
+    """An unresponsive router would delay every registration."""
     monkeypatch.setattr("conveyor_router.gated_log.FRESH_S", -1.0)
     named = RouterCommand.RegisterService(
         service_id="out", service_type="Sink", endpoint="a:1", database="db-a"

@@ -1,4 +1,4 @@
-"""Hostile requests: addresses that lead elsewhere, compressed air, labels without end."""
+"""Hostile requests: forbidden addresses, compression bombs and oversized labels."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ ELSEWHERE = {
 async def test_an_address_that_leads_elsewhere_is_not_registered(
     cluster: Any, address: str
 ) -> None:
-    """Of a sidecar, of what is beside it, of a service by itself, and of a document."""
+    """Covers the addresses of sidecars, local services, standalone services and documents."""
     why = ELSEWHERE[address]
     sidecar = sidecar_pb2.RegisterSidecarRequest(sidecar_id="a", boot_id="1", endpoint=address)
     with pytest.raises(InvalidRequestError, match=f"^endpoint: .*{why}"):
@@ -57,7 +57,7 @@ async def test_an_address_that_leads_elsewhere_is_not_registered(
 
 @pytest.mark.parametrize("mebibytes", [20, pytest.param(200, marks=pytest.mark.long)])
 async def test_what_is_large_once_unpacked_is_refused(cluster: Any, mebibytes: int) -> None:
-    """Each mebibyte comes as a kibibyte."""
+    """Each mebibyte is compressed to a kibibyte."""
     request = admin_pb2.ApplyRequest(documents=[bytes(mebibytes * MIB)])
     assert len(gzip.compress(request.SerializeToString())) < mebibytes * 1_100
     async with grpc.aio.insecure_channel(
@@ -74,7 +74,7 @@ async def test_what_is_large_once_unpacked_is_refused(cluster: Any, mebibytes: i
     ids=["many", "large", "long", "empty"],
 )
 async def test_labels_are_bounded(cluster: Any, labels: dict[str, str]) -> None:
-    """Of sidecars, services and documents."""
+    """Covers the labels of sidecars, services and documents."""
     description = info_pb2.ServiceDescription(name="s", kind=info_pb2.KIND_SINK, labels=labels)
     with pytest.raises(InvalidRequestError, match="labels"):
         await cluster.registry.register("s", description, "h:1")
@@ -95,7 +95,7 @@ def labelled(cluster: Any, labels: dict[str, str]) -> bytes:
 
 @pytest.mark.parametrize("odd", ["\x00", "\x1b", "\u202e", "\u200f"])
 async def test_what_cannot_be_seen_in_a_label_is_named(cluster: Any, odd: str) -> None:
-    """In its name it is refused. In its value it is not: a manifest that was good stays so."""
+    """A label's name is rejected. Its value only warns, so that valid manifests stay valid."""
     (answer,) = (await cluster.admin.apply([labelled(cluster, {f"a{odd}b": ""})])).documents
     assert answer.outcome == admin_pb2.APPLY_OUTCOME_REFUSED
     labels = {"owner": f"ann{odd}", "note": "שלום,\n\tdear\u00a0Ann"}
@@ -106,7 +106,7 @@ async def test_what_cannot_be_seen_in_a_label_is_named(cluster: Any, odd: str) -
 
 
 async def test_metrics_have_no_words_of_users(cluster: Any) -> None:
-    """Whatever is in a label: each would be a series of its own for ever."""
+    """Each user-supplied label value would create a permanent series."""
     odd = "marker\x00\u202e\x1b[2J"
     await cluster.register("a", ("sink", "marker-sink"), labels={odd: odd}, pod_name="marker")
     await cluster.admin.apply([cluster.pipeline("marker")])

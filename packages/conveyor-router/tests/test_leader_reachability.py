@@ -1,4 +1,4 @@
-"""Who shall lead when the leader does not reach a router that was started anew."""
+"""Choosing a new leader when the current one cannot reach a restarted router."""
 
 from __future__ import annotations
 
@@ -20,8 +20,9 @@ ALL_REACHED = says("follower", 1, 2, 3)
     ("said", "move"),
     [
         ({2: says("follower", 1, 3), 3: says("leader", 2)}, (3, 2)),
-        ({2: says("follower", 1, 3), 3: says("leader", 1, 2)}, None),  # it is about to be heard
-        ({2: says("follower", 3), 3: says("leader", 2)}, None),  # nobody reaches it
+        # The leader has just connected.
+        ({2: says("follower", 1, 3), 3: says("leader", 1, 2)}, None),
+        ({2: says("follower", 3), 3: says("leader", 2)}, None),  # No router reaches it.
         ({2: says("follower", 1, 3), 3: says("candidate", 2)}, None),
         ({2: says("follower", 1, 3, standing="learner"), 3: says("leader", 2)}, None),
         ({3: says("leader", 2)}, None),

@@ -1,4 +1,4 @@
-"""Duties run while a node leads and has caught up, and only then."""
+"""Duties run only while a node is the leader and has caught up."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from conveyor_router.leadership import Leadership
 
 
 class Plane:
-    """A plane and its node in one, led by the test."""
+    """A fake control plane and node that the test controls."""
 
     def __init__(self) -> None:
         self.node = self
@@ -51,7 +51,7 @@ class Plane:
 
 
 class Duty:
-    """Notes how often it runs, and whether it runs now."""
+    """Records how often it has run, and whether it is running."""
 
     def __init__(self) -> None:
         self.runs = 0
@@ -75,7 +75,7 @@ class Duty:
 
 @pytest.mark.asyncio
 async def test_duties_follow_the_leadership() -> None:
-    """They begin after catching up, end with the leadership, and begin anew in a new term."""
+    """They start after catching up, stop with the leadership, and restart in a new term."""
     plane, duty = Plane(), Duty()
     loop = asyncio.ensure_future(Leadership(plane, [duty]).run())  # type: ignore[arg-type]
     async with asyncio.timeout(10):
@@ -95,7 +95,7 @@ async def test_duties_follow_the_leadership() -> None:
 
 @pytest.mark.asyncio
 async def test_catching_up_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A leader without a quorum keeps trying, and does nothing before."""
+    """A leader without a quorum keeps retrying, and runs no duty until it succeeds."""
     monkeypatch.setattr(module, "RESTART_PAUSE_S", 0)
     plane, duty = Plane(), Duty()
     plane.failures = 3
@@ -113,7 +113,7 @@ async def test_catching_up_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> No
 async def test_a_duty_that_fails_begins_again(
     monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
-    """With the others, and without forgetting what was heard."""
+    """All duties restart, and the heartbeat state is kept."""
     monkeypatch.setattr(module, "RESTART_PAUSE_S", 0)
     plane, duty, other = Plane(), Duty(), Duty()
     duty.error = error
@@ -130,8 +130,9 @@ async def test_a_duty_that_fails_begins_again(
 
 @pytest.mark.asyncio
 async def test_an_office_ends_although_a_duty_fails_at_that_moment() -> None:
-    """A leader that stood still learns of its successor from its duties' errors and from the
-    watch at once; it must let go, or it would never lead again.
+    """A stalled leader sees its duties fail and its term end at the same time.
+
+    It must step down cleanly, or it could never lead again.
     """
     plane, duty = Plane(), Duty()
 

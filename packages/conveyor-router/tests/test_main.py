@@ -1,4 +1,4 @@
-"""The command line: what it refuses, and how it says so."""
+"""The router's command line and its error messages."""
 
 from pathlib import Path
 
@@ -10,7 +10,7 @@ from conveyor_router.main import EXIT_SETTINGS, main
 
 @pytest.fixture(autouse=True)
 def _elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """No settings file lies around."""
+    """Run in a directory without a settings file."""
     monkeypatch.chdir(tmp_path)
 
 
@@ -21,7 +21,7 @@ def refused(*arguments: str, env: dict[str, str] | None = None) -> str:
 
 
 def test_help_shows_how_to_start() -> None:
-    """A cluster of one and of three by the documented flags, and the exit codes."""
+    """The help shows single-node and three-node clusters, and the exit codes."""
     output = CliRunner().invoke(main, ["--help"]).output
     assert "conveyor-router --node-id 1" in output
     assert "--peers 127.0.0.1:50054,127.0.0.1:50056" in output
@@ -29,14 +29,14 @@ def test_help_shows_how_to_start() -> None:
 
 
 def test_the_version_is_told() -> None:
-    """It is the distribution's."""
+    """The version is the distribution's."""
     result = CliRunner().invoke(main, ["--version"])
     assert result.exit_code == 0
     assert "conveyor-router" in result.output
 
 
 def test_a_missing_node_id_is_named_with_all_ways_to_give_it() -> None:
-    """Flag, variable and file."""
+    """The error names the flag, the variable and the file key."""
     output = refused()
     assert "--node-id" in output
     assert "CONVEYOR_NODE_ID" in output
@@ -44,7 +44,7 @@ def test_a_missing_node_id_is_named_with_all_ways_to_give_it() -> None:
 
 @pytest.mark.parametrize("node_id", ["0", "-1", "one", "1.5"])
 def test_a_node_id_is_a_positive_number(node_id: str) -> None:
-    """The flag is named."""
+    """The error names the flag."""
     assert "--node-id" in refused(f"--node-id={node_id}")
 
 
@@ -54,7 +54,7 @@ def test_a_file_that_was_asked_for_must_exist(tmp_path: Path) -> None:
 
 
 def test_a_mistake_in_the_file_has_its_line(tmp_path: Path) -> None:
-    """Unknown keys name the nearest known one."""
+    """Unknown keys get a suggestion."""
     file = tmp_path / "router.yaml"
     file.write_text("node_id: 1\ncluster:\n  election_timout_ms: 300\n")
     output = refused("-c", str(file))
@@ -63,13 +63,13 @@ def test_a_mistake_in_the_file_has_its_line(tmp_path: Path) -> None:
 
 
 def test_a_mistake_in_the_environment_names_the_variable() -> None:
-    """The value comes from outside, so it is told where from."""
+    """The error says where the value came from."""
     output = refused("-n", "1", env={"CONVEYOR_CLUSTER__SNAPSHOT_INTERVAL": "often"})
     assert "CONVEYOR_CLUSTER__SNAPSHOT_INTERVAL" in output
 
 
 def test_routers_that_begin_together_on_a_network_need_an_authority() -> None:
-    """The message names the ways out."""
+    """The error lists the alternatives."""
     output = refused("-n", "1", "-l", "10.0.0.1:50051", "--peers", "10.0.0.2:50052")
     assert "conveyor token create --router" in output
     assert "security.ca_key" in output
@@ -77,18 +77,18 @@ def test_routers_that_begin_together_on_a_network_need_an_authority() -> None:
 
 
 def test_a_wildcard_needs_an_address_to_tell_others() -> None:
-    """Nobody can connect to 0.0.0.0."""
+    """Clients cannot connect to 0.0.0.0."""
     output = refused("-n", "1", "-l", "0.0.0.0:50051", env={"CONVEYOR_INSECURE": "true"})
     assert "advertise" in output
 
 
 def test_peers_are_addresses() -> None:
-    """The wrong one is named."""
+    """The error names the invalid address."""
     assert "nonsense" in refused("-n", "1", "--peers", "127.0.0.1:1,nonsense")
 
 
 def test_a_place_for_backups_that_is_none_is_a_wrong_setting(tmp_path: Path) -> None:
-    """It is said before the router opens anything."""
+    """The error is reported before the router opens anything."""
     output = refused("-n", "1", env={"CONVEYOR_BACKUP__URL": "s4://backups/prod"})
     assert (
         "backup.url (CONVEYOR_BACKUP__URL): 's4://backups/prod' is not a valid store URL" in output

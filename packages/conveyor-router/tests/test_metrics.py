@@ -1,4 +1,4 @@
-"""What tools read over HTTP."""
+"""The HTTP endpoints for metrics and probes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ PAGE = (Path(__file__).parents[3] / "docs" / "reference" / "metrics.md").read_te
 
 @contextlib.asynccontextmanager
 async def served(router: InProcessRouter) -> AsyncIterator[str]:
-    """Serve the pages of a router; yield where they are."""
+    """Serve a router's endpoints, and yield their address."""
     pages, address = await serve_status_pages("127.0.0.1:0", router.plane, router.server.statistics)
     try:
         yield address
@@ -30,7 +30,7 @@ async def served(router: InProcessRouter) -> AsyncIterator[str]:
 
 
 async def ask(address: str, request: bytes) -> tuple[str, str]:
-    """Send raw bytes; return the first line and the body of the answer."""
+    """Send raw bytes, and return the response's status line and body."""
     host, _, port = address.rpartition(":")
     reader, writer = await asyncio.open_connection(host, int(port))
     writer.write(request)
@@ -44,7 +44,7 @@ async def ask(address: str, request: bytes) -> tuple[str, str]:
 
 @pytest.mark.asyncio
 async def test_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Metrics, readiness that means a leader, life, and a hint for everything else."""
+    """Covers metrics, readiness, liveness, and the hint for unknown paths."""
     async with router_cluster() as (router,), served(router) as address:
         # There are no such lines without `backup.url`.
         router.plane.backup_s = router.plane.documents_s = time.monotonic()
@@ -74,7 +74,7 @@ async def test_pages(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.asyncio
 async def test_dashboard_and_alarms_ask_for_what_is_served() -> None:
-    """Also those numbers of Raft that stand in no table."""
+    """This includes Raft metrics that are not listed in a table."""
     generated = Path(__file__).parents[3] / "deploy" / "chart" / "generated"
     asked = set()
     for name in ("alerts.yaml", "dashboard.json"):
@@ -89,7 +89,7 @@ async def test_dashboard_and_alarms_ask_for_what_is_served() -> None:
 
 @pytest.mark.asyncio
 async def test_what_may_fall_is_a_gauge() -> None:
-    """Also under the name with `_total` that it had as a counter; what only rises is none."""
+    """Its former `_total` name is a gauge too. Monotonic values stay counters."""
     async with router_cluster() as (router,), served(router) as address:
         _, body = await ask(address, b"GET /metrics HTTP/1.1\r\n\r\n")
     kinds = dict(re.findall(r"^# TYPE (\S+) (\S+)$", body, re.MULTILINE))
@@ -107,7 +107,7 @@ async def test_what_may_fall_is_a_gauge() -> None:
 async def test_a_client_that_misbehaves_gets_no_answer(
     monkeypatch: pytest.MonkeyPatch, request_bytes: bytes
 ) -> None:
-    """Bounded in size and time; the next one is served."""
+    """Requests are limited in size and time, and the next client is served."""
     monkeypatch.setattr("conveyor_grpc.status_pages.REQUEST_TIMEOUT_S", 0.05)
     async with router_cluster() as (router,), served(router) as address:
         # It may be closed while the request is still being sent.
@@ -118,7 +118,7 @@ async def test_a_client_that_misbehaves_gets_no_answer(
 
 @pytest.mark.asyncio
 async def test_a_taken_port_is_named() -> None:
-    """With the setting to change."""
+    """The error names the setting to change."""
     plane: Any = None
     server = await asyncio.start_server(lambda reader, writer: None, "127.0.0.1", 0)
     async with server:

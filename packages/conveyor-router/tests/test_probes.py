@@ -1,4 +1,4 @@
-"""The pages for probes by HTTP are answered as they are meant."""
+"""The HTTP liveness and readiness probes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from conveyor_router.testing import router_cluster
 
 
 def asked(url: str) -> tuple[int, str]:
-    """Return the code of a page, and its text if it refuses."""
+    """Return an endpoint's status code, and its body if it is an error."""
     try:
         with urllib.request.urlopen(url, timeout=10) as answer:
             return answer.status, ""
@@ -23,7 +23,7 @@ def asked(url: str) -> tuple[int, str]:
 
 @pytest.mark.asyncio
 async def test_a_router_that_is_not_ready_is_alive() -> None:
-    """So nobody restarts it while it reads its log, or waits for others."""
+    """It must not be restarted while it reads its log or waits for peers."""
     async with router_cluster() as (router,):
         pages, address = await serve_status_pages(
             "127.0.0.1:0", router.plane, router.server.statistics
@@ -43,7 +43,7 @@ async def test_a_router_that_is_not_ready_is_alive() -> None:
 
 @pytest.mark.asyncio
 async def test_in_a_pod_it_says_what_a_stateful_set_needs(monkeypatch: pytest.MonkeyPatch) -> None:
-    """To whoever has written one, and waits."""
+    """The hint is for authors of their own StatefulSet."""
     monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "10.0.0.1")
     async with router_cluster() as (router,):
         pages, address = await serve_status_pages(

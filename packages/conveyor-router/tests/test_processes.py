@@ -1,4 +1,4 @@
-"""Router processes by the documented flags, on free ports."""
+"""Real router processes, started with the documented flags on free ports."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def free_addresses(count: int) -> list[str]:
 
 
 class Router:
-    """One process, and what it wrote."""
+    """A router process and its output."""
 
     def __init__(
         self,
@@ -102,7 +102,7 @@ class Router:
 
 @pytest.fixture
 def launch(tmp_path: Path) -> Iterator[Any]:
-    """Start routers; whatever a test leaves behind is killed."""
+    """Start routers, and kill any that a test leaves running."""
     routers: list[Router] = []
 
     def start(*arguments: Any, **options: str) -> Router:
@@ -116,7 +116,7 @@ def launch(tmp_path: Path) -> Iterator[Any]:
 
 
 async def with_leader(addresses: list[str]) -> int:
-    """Return the leader's id as soon as one of the routers answers as such."""
+    """Return the leader's ID once a router reports being the leader."""
     deadline = time.monotonic() + DEADLINE_S
     async with LeaderChannel(addresses) as channel:
         admin = RouterAdminClient(channel, timeout_s=2)
@@ -150,7 +150,7 @@ def http(address: str, path: str) -> tuple[int, str]:
 
 
 def test_a_cluster_of_one_and_its_directory(launch: Any) -> None:
-    """It answers, keeps what it acknowledged; its directory is refused to others."""
+    """It keeps acknowledged changes, and other routers cannot use its directory."""
     listen, raft, metrics, listen2, raft2 = free_addresses(5)
     env = {"CONVEYOR_METRICS__LISTEN_ADDR": metrics}
     router = launch(1, listen, raft, [], **env)
@@ -187,7 +187,7 @@ def test_a_cluster_of_one_and_its_directory(launch: Any) -> None:
 
 
 def test_a_router_whose_log_nobody_reads_serves_and_ends(launch: Any) -> None:
-    """A log collector that hangs has filled its pipe; the next line would wait for it."""
+    """A hung log collector has filled the pipe, so a blocking write would stall."""
     reader, writer = os.pipe()
     listen, raft, metrics = free_addresses(3)
     router = launch(1, listen, raft, [], stderr=writer, CONVEYOR_METRICS__LISTEN_ADDR=metrics)
@@ -206,9 +206,9 @@ def test_a_router_whose_log_nobody_reads_serves_and_ends(launch: Any) -> None:
 def test_a_cluster_of_three_survives_its_leader_and_a_wiped_disk(
     launch: Any, tmp_path: Path
 ) -> None:
-    """By the documented flags; kill -9 of the leader loses nothing that was acknowledged.
+    """Killing the leader with SIGKILL loses no acknowledged change.
 
-    When it comes back without its disk it has forgotten its votes, and is not let in as it was.
+    If it returns with an empty disk, it has lost its votes and cannot simply rejoin.
     """
     addresses = free_addresses(6)
     listens, rafts = addresses[:3], addresses[3:]
@@ -238,7 +238,7 @@ def test_a_cluster_of_three_survives_its_leader_and_a_wiped_disk(
 
 
 def test_one_empty_node_of_three_waits_and_is_not_ready(launch: Any) -> None:
-    """A partial set never forms a cluster; readiness says so; SIGTERM still ends it cleanly."""
+    """A partial set never forms a cluster. The node is not ready, and stops on SIGTERM."""
     listen, raft, metrics, *others = free_addresses(5)
     router = launch(1, listen, raft, others, CONVEYOR_METRICS__LISTEN_ADDR=metrics)
     deadline = time.monotonic() + DEADLINE_S
@@ -254,7 +254,7 @@ def test_one_empty_node_of_three_waits_and_is_not_ready(launch: Any) -> None:
 
 
 def test_a_taken_port_is_named(launch: Any) -> None:
-    """Whether it is the service's port or Raft's."""
+    """Covers both the client port and the Raft port."""
     taken, free = free_addresses(2)
     host, _, port = taken.rpartition(":")
     with socket.create_server((host, int(port))):
@@ -267,7 +267,7 @@ def test_a_taken_port_is_named(launch: Any) -> None:
 
 
 def test_two_nodes_with_one_id_do_not_form_a_cluster(launch: Any) -> None:
-    """Whoever notices says which id and which address."""
+    """The error names the node ID and the address."""
     listen, raft, listen2, raft2 = free_addresses(4)
     routers = [
         launch(1, listen, raft, [raft2], data="data-a"),

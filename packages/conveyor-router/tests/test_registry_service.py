@@ -15,7 +15,7 @@ KAFKA = info_pb2.ServiceDescription(
 
 @pytest.mark.asyncio
 async def test_a_service_registers_with_a_lease_and_is_found(cluster: Any) -> None:
-    """By name, by labels, by kind, and with all that it said of itself."""
+    """It is found by name, labels and kind, with its full description."""
     answer = await cluster.registry.register("service-123", KAFKA, "10.0.0.1:50051", group_id="g")
     assert (answer.lease.seconds, answer.heartbeat_interval.seconds) == (30, 10)
     (found,) = await cluster.registry.list_services(name="kafka-source")
@@ -32,7 +32,7 @@ async def test_a_service_registers_with_a_lease_and_is_found(cluster: Any) -> No
 
 @pytest.mark.asyncio
 async def test_heartbeats_keep_it_and_report_its_health(cluster: Any) -> None:
-    """Whoever is not registered is told to do so."""
+    """An unregistered service is told to register."""
     with pytest.raises(errors.NotFoundError, match="register"):
         await cluster.registry.heartbeat("service-123")
     await cluster.registry.register("service-123", KAFKA, "10.0.0.1:50051", lease_s=60)
@@ -66,7 +66,7 @@ async def test_a_lease_out_of_bounds_is_refused(cluster: Any, lease_s: float) ->
 
 @pytest.mark.asyncio
 async def test_a_group_shares_its_partitions(cluster: Any) -> None:
-    """Each join makes a generation, and every member learns its part."""
+    """Each join starts a new generation, and every member learns its partitions."""
     names = ["x", "y", "z", "w"]
     first = await cluster.registry.join_group(
         "group-1", "member-1", "kafka-source", ["topic-1"], partition_names=names

@@ -1,11 +1,11 @@
-"""What a router tells of its settings."""
+"""The settings that a router reports."""
 
 from conveyor_config import RouterSettings
 from conveyor_router.reported_settings import reported_settings
 
 
 def test_what_should_be_alike_is_told_and_no_secret() -> None:
-    """Nor what is each router's own."""
+    """Router-specific settings are omitted too."""
     url = "s3://ann:hunter2@backups/prod?endpoint=http://ann:hunter2@minio:9000"
     settings = RouterSettings.model_validate(
         {"node_id": 1, "join": "hunter2", "backup": {"url": url}}

@@ -1,4 +1,4 @@
-"""How streams learn that something is new."""
+"""How streams are notified of changes."""
 
 import asyncio
 
@@ -10,7 +10,7 @@ from conveyor_router.monotonic_value import MonotonicValue
 @pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_a_rise_wakes_all_who_wait_below_it() -> None:
-    """Nobody misses a rise, whether it comes before or after the wait begins."""
+    """No waiter misses an increase, whether it happens before or during the wait."""
     level = MonotonicValue()
     waits = [asyncio.ensure_future(level.wait_above(0, 5)) for _ in range(3)]
     await asyncio.sleep(0)
@@ -23,7 +23,7 @@ async def test_a_rise_wakes_all_who_wait_below_it() -> None:
 @pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_a_rise_that_is_not_enough_is_waited_out() -> None:
-    """Who waits for seven is not woken by three."""
+    """A wait for seven does not end at three."""
     level = MonotonicValue()
     wait = asyncio.ensure_future(level.wait_above(6, 0.05))
     await asyncio.sleep(0)
@@ -34,7 +34,7 @@ async def test_a_rise_that_is_not_enough_is_waited_out() -> None:
 @pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_it_never_falls() -> None:
-    """An older value changes nothing and wakes nobody."""
+    """A lower value is ignored and wakes no waiter."""
     level = MonotonicValue()
     level.raise_to(7)
     level.raise_to(3)
@@ -44,7 +44,7 @@ async def test_it_never_falls() -> None:
 
 @pytest.mark.asyncio
 async def test_the_end_wakes_everybody() -> None:
-    """Streams end with the node instead of waiting out their time."""
+    """Streams end with the node instead of timing out."""
     level = MonotonicValue()
     wait = asyncio.ensure_future(level.wait_above(0, 60))
     await asyncio.sleep(0)

@@ -1,4 +1,4 @@
-"""The table of who may call what is complete, and requests stay with their callers."""
+"""The access table is complete, and requests are limited to their caller's scope."""
 
 import json
 
@@ -48,14 +48,14 @@ def methods() -> set[str]:
 
 
 def test_every_method_has_a_policy_and_every_policy_a_method() -> None:
-    """One without would be closed to everybody."""
+    """A method without a policy would be denied to all callers."""
     ours = {name for name in ALLOWED if name.startswith("/conveyor.") and "DataPlane" not in name}
     assert ours == methods()
 
 
 @pytest.mark.parametrize("method", sorted(ALLOWED))
 def test_a_role_that_does_not_stand_there_is_refused(method: str) -> None:
-    """With the words who may."""
+    """The error lists the allowed roles."""
     for role in Role:
         namespace = "shop" if role is Role.SIDECAR else ""
         caller = Principal(role, "1", namespace)
@@ -67,19 +67,19 @@ def test_a_role_that_does_not_stand_there_is_refused(method: str) -> None:
 
 
 def test_what_nobody_has_thought_of_is_closed() -> None:
-    """A new method needs a line in the table."""
-    with pytest.raises(DeniedError, match="nobody"):
+    """A new method is denied until it has an entry in the table."""
+    with pytest.raises(DeniedError, match="allowed: none"):
         check_method(ANN, "/conveyor.control.v1.RouterAdmin/New")
 
 
 def test_a_sidecar_speaks_for_itself() -> None:
-    """Of its own name and namespace."""
+    """A sidecar may use only its own name and namespace."""
     check_request(POD, sidecar_pb2.SidecarHeartbeatRequest(sidecar_id="pod-a"))
     check_request(POD, sidecar_pb2.RegisterSidecarRequest(sidecar_id="pod-a", namespace="shop"))
     for request in (
         sidecar_pb2.SidecarHeartbeatRequest(sidecar_id="pod-b"),
         sidecar_pb2.RegisterSidecarRequest(sidecar_id="pod-a", namespace="bank"),
-        sidecar_pb2.RegisterSidecarRequest(sidecar_id="pod-a"),  # which means default
+        sidecar_pb2.RegisterSidecarRequest(sidecar_id="pod-a"),  # An empty namespace means default.
         checkpoint_pb2.CommitPositionsRequest(
             sidecar_id="pod-a", commits=[checkpoint_pb2.PositionCommit(pipeline="bank/flights")]
         ),
@@ -89,7 +89,7 @@ def test_a_sidecar_speaks_for_itself() -> None:
 
 
 def test_what_a_sidecar_counts_of_others_is_left_out() -> None:
-    """It would be in their status."""
+    """Otherwise the counts would appear in another namespace's status."""
     request = sidecar_pb2.SidecarHeartbeatRequest(sidecar_id="pod-a")
     for pipeline in ("shop/flights", "bank/flights", "shopping/flights", "shop/trains"):
         request.stages.add(pipeline=pipeline)
@@ -100,7 +100,7 @@ def test_what_a_sidecar_counts_of_others_is_left_out() -> None:
 
 
 def test_who_belongs_to_a_namespace_reaches_no_other() -> None:
-    """And is refused in the same words whether there is something or not."""
+    """The error is the same whether or not the resource exists."""
     document = json.dumps({"kind": "Pipeline", "metadata": {"name": "a", "namespace": "bank"}})
     for request in (
         admin_pb2.GetRequest(kind="Pipeline", namespace="bank", name="there"),
@@ -117,7 +117,7 @@ def test_who_belongs_to_a_namespace_reaches_no_other() -> None:
 
 
 def test_what_a_namespace_may_have_is_not_for_its_own_people() -> None:
-    """Nor for those of the namespace default, in which such a document seems to be."""
+    """Operators of `default` cannot change quotas either, though these have no namespace."""
     quota = json.dumps({"kind": "Namespace", "metadata": {"name": "shop"}}).encode()
     for request in (
         admin_pb2.ApplyRequest(documents=[quota]),
@@ -130,7 +130,7 @@ def test_what_a_namespace_may_have_is_not_for_its_own_people() -> None:
 
 
 def test_what_a_namespace_has_is_told_to_its_own_people() -> None:
-    """It is found by its name, whatever else the request says, and need not say it twice."""
+    """A Namespace is looked up by name, regardless of the request's namespace field."""
     check_request(BOB, admin_pb2.GetRequest(kind="Namespace", name="shop"))
     for asked_in in ("", "shop", "bank"):
         request = admin_pb2.GetRequest(kind="Namespace", name="bank", namespace=asked_in)
@@ -140,14 +140,14 @@ def test_what_a_namespace_has_is_told_to_its_own_people() -> None:
 
 
 def test_documents_that_nobody_can_read_are_nobodys() -> None:
-    """Whoever reads them later says what is wrong."""
+    """Malformed documents count as the default namespace's, and are rejected later."""
     for document in (b"", b"[]", b"[" * 100_000, b'{"metadata": 3}', b"\xff"):
         with pytest.raises(DeniedError, match="the namespace 'default'"):
             check_request(BOB, admin_pb2.ApplyRequest(documents=[document]))
 
 
 def test_a_list_of_all_is_one_of_the_callers_own() -> None:
-    """Whoever may see everything still does."""
+    """Cluster-wide callers still list all namespaces."""
     request = admin_pb2.ListRequest(kind="Pipeline")
     check_request(EVE, request)
     assert request.namespace == ""
@@ -156,7 +156,7 @@ def test_a_list_of_all_is_one_of_the_callers_own() -> None:
 
 
 def test_whoever_lets_others_in_does_so_for_his_own_namespace() -> None:
-    """He need not name it."""
+    """The namespace defaults to the caller's."""
     for request in (identity_pb2.CreateTokenRequest(), identity_pb2.RevokeRequest()):
         check_request(BOB, request)
         assert request.namespace == "shop"
@@ -166,7 +166,7 @@ def test_whoever_lets_others_in_does_so_for_his_own_namespace() -> None:
 
 
 def test_what_is_found_in_every_namespace_is_looked_for_in_the_callers_own() -> None:
-    """Consumer groups are all in the default one."""
+    """All consumer groups are in the default namespace."""
     local = Principal(Role.READER, "eve", "default")
     request = admin_pb2.GetRequest(kind="Sidecar", name="bank-1")
     check_request(local, request)

@@ -1,4 +1,4 @@
-"""Who changed what is written down once, with how it ended."""
+"""Each change is audited once, with its caller and outcome."""
 
 import json
 import logging
@@ -16,7 +16,7 @@ ADMIN = "/conveyor.control.v1.RouterAdmin/"
 
 
 def test_a_change_has_a_line_with_its_fields(caplog: pytest.LogCaptureFixture) -> None:
-    """Also one that was refused."""
+    """Rejected changes are audited too."""
     caplog.set_level(logging.INFO, "conveyor.audit")
     document = json.dumps({"kind": "Pipeline", "metadata": {"name": "flights"}}).encode()
     with audited(ANN, HERE, f"{ADMIN}Apply", admin_pb2.ApplyRequest(documents=[document, b"["])):
@@ -36,7 +36,7 @@ def test_a_change_has_a_line_with_its_fields(caplog: pytest.LogCaptureFixture) -
 
 
 def test_who_makes_a_process_say_less_is_told(caplog: pytest.LogCaptureFixture) -> None:
-    """The level of the log is none of the audit log's."""
+    """The log level does not affect the audit log."""
     root = logging.getLogger()
     before = root.level
     request = settings_pb2.ChangeSettingsRequest(values={"log.level": "error", "backup.keep": ""})
@@ -49,7 +49,7 @@ def test_who_makes_a_process_say_less_is_told(caplog: pytest.LogCaptureFixture) 
 
 
 def test_looking_and_what_machines_do_is_no_change(caplog: pytest.LogCaptureFixture) -> None:
-    """Nor is a dry run."""
+    """Reads, dry runs and calls by sidecars are not audited."""
     caplog.set_level(logging.INFO, "conveyor.audit")
     pod = Principal(Role.SIDECAR, "pod-a", "shop")
     for who, method, request in (
@@ -63,7 +63,7 @@ def test_looking_and_what_machines_do_is_no_change(caplog: pytest.LogCaptureFixt
 
 
 def test_a_token_is_told_without_its_key(caplog: pytest.LogCaptureFixture) -> None:
-    """Whom it lets in, and how often."""
+    """The line has the token's role and number of uses."""
     caplog.set_level(logging.INFO, "conveyor.audit")
     request = identity_pb2.CreateTokenRequest(role="sidecar", public_key=b"key", uses=5)
     with audited(ANN, HERE, "CreateToken", request):
@@ -74,7 +74,7 @@ def test_a_token_is_told_without_its_key(caplog: pytest.LogCaptureFixture) -> No
 def test_what_nobody_can_read_keeps_no_call_from_its_answer(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """Also where nobody has looked at it before."""
+    """A document that has not been validated yet must not break auditing."""
     caplog.set_level(logging.INFO, "conveyor.audit")
     with audited(ANN, HERE, f"{ADMIN}Apply", admin_pb2.ApplyRequest(documents=[b"[" * 100_000])):
         pass
@@ -83,7 +83,7 @@ def test_what_nobody_can_read_keeps_no_call_from_its_answer(
 
 
 def test_a_quota_is_that_of_a_namespace(caplog: pytest.LogCaptureFixture) -> None:
-    """Which is in no other one."""
+    """A Namespace document is logged without a namespace prefix."""
     caplog.set_level(logging.INFO, "conveyor.audit")
     quota = b'{"kind": "Namespace", "metadata": {"name": "shop"}}'
     with audited(ANN, HERE, f"{ADMIN}Apply", admin_pb2.ApplyRequest(documents=[quota])):

@@ -1,4 +1,4 @@
-"""A secured server over real TLS: who gets in, who is told why not, and what a renewal changes."""
+"""Authentication, rejections and certificate renewal on a server with real TLS."""
 
 from __future__ import annotations
 
@@ -38,14 +38,14 @@ pytestmark = pytest.mark.asyncio
 ROUTER = Principal(Role.ROUTER, "1")
 ANN = Principal(Role.OPERATOR, "ann")
 PAUSE_S = 0.01
-"""Between two events of a stream."""
+"""The interval between two events of a stream."""
 GOOD = "spiffe://conveyor/operator/ann"
 
 
 def identity(
     folder: Path, authority: Authority, principal: Principal, lifetime_s: float = 3_600.0
 ) -> Credentials:
-    """Issue a certificate into a folder, and use it."""
+    """Issue a certificate into a directory, and return its credentials."""
     files, key = IdentityFiles.within(folder), new_key()
     now = time.time()
     issued = authority.issue(principal, key.public_key(), "conveyor", now, lifetime_s=lifetime_s)
@@ -70,7 +70,7 @@ class _Tokens:
 
 
 class _Admin(RouterAdminServicer):
-    """Says who asks."""
+    """Responds with the caller's identity."""
 
     async def ClusterStatus(self, request, context):
         return admin_pb2.ClusterStatusResponse(role=str(caller()))
@@ -91,7 +91,7 @@ def authority() -> Authority:
 
 @pytest_asyncio.fixture
 async def served(tmp_path: Path, authority: Authority) -> AsyncIterator[tuple[str, Credentials]]:
-    """A router's server at an address, and its credentials."""
+    """A router's server, with its address and credentials."""
     own = identity(tmp_path / "router", authority, ROUTER)
     options = ServerOptions(credentials=own.server())
     server = Server("127.0.0.1:0", options, extra_interceptors=[CallerInterceptor(own)])
@@ -111,7 +111,7 @@ async def ask(address: str, security: CallSecurity | None) -> str:
 
 
 async def test_a_handler_knows_who_calls(served, tmp_path: Path, authority: Authority) -> None:
-    """And whoever may not call a method hears who may."""
+    """A denied caller is told the allowed roles."""
     address, _ = served
     ann = CallSecurity.to_routers(identity(tmp_path / "ann", authority, ANN))
     assert await ask(address, ann) == "operator ann"
@@ -124,7 +124,7 @@ async def test_a_handler_knows_who_calls(served, tmp_path: Path, authority: Auth
 async def test_a_router_says_for_whom_it_calls(
     served, tmp_path: Path, authority: Authority
 ) -> None:
-    """The call is his then, with his rights; nobody but a router is believed that."""
+    """The call gets the user's permissions. Only a router may call on a user's behalf."""
     address, own = served
     reader = Principal(Role.READER, "eve")
     eve = identity(tmp_path / "eve", authority, reader)
@@ -147,7 +147,7 @@ async def test_a_router_says_for_whom_it_calls(
 
 
 async def test_who_proves_nothing_does_not_connect(served, tmp_path: Path) -> None:
-    """In the clear, without a certificate, or with one of another cluster."""
+    """Covers plaintext, a missing certificate, and another cluster's certificate."""
     address, _ = served
     stranger = identity(tmp_path / "stranger", Authority.create(time.time()), ANN)
     for security in (None, CallSecurity.to_routers(stranger)):
@@ -176,7 +176,7 @@ ODD: dict[str, tuple[str, Callable[[AnyAuthority], dict[str, object]]]] = {
 
 @pytest.mark.parametrize("kind", ODD)
 async def test_a_certificate_of_an_odd_form_is_refused(kind: str, tmp_path: Path) -> None:
-    """gRPC itself lets each of them in."""
+    """gRPC itself accepts each of these certificates."""
     reason, form = ODD[kind]
     issuer = AnyAuthority()
     router = issuer.issue(uris=[ROUTER.uri("conveyor")], dns_names=ROUTER.dns_names("conveyor"))
@@ -201,7 +201,7 @@ async def test_a_certificate_of_an_odd_form_is_refused(kind: str, tmp_path: Path
 async def test_a_join_token_lets_its_holder_connect_and_do_nothing_else(
     served, tmp_path: Path, authority: Authority
 ) -> None:
-    """Not even with a certificate that says he is somebody."""
+    """This holds even if the holder's certificate claims another identity."""
     address, own = served
     token = JoinToken.create(authority.certificate, "conveyor", (address,))
     with pytest.raises(UnreachableError):
@@ -221,7 +221,7 @@ async def test_a_join_token_lets_its_holder_connect_and_do_nothing_else(
 async def test_join_tokens_cost_a_handshake_nothing(
     tmp_path: Path, authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """They are read when one comes or goes. At each handshake, 100 took as long as two others."""
+    """Anchors are built when the tokens change, because 100 tokens slowed every handshake."""
     read: list[bytes] = []
     real = credentials_module._configuration
 
@@ -250,7 +250,7 @@ async def test_join_tokens_cost_a_handshake_nothing(
 async def test_a_renewal_needs_no_restart(
     served, tmp_path: Path, authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A channel takes the next certificate for its next call, while a stream goes on."""
+    """A channel uses the new certificate for its next call, while a stream continues."""
     monkeypatch.setattr(credentials_module, "LOOK_S", 0.0)
     address, _ = served
     mine = identity(tmp_path / "me", authority, ANN)
@@ -273,7 +273,7 @@ async def test_a_renewal_needs_no_restart(
 async def test_a_stream_ends_with_the_certificate_that_opened_it(
     served, tmp_path: Path, authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A connection that stands is no way around an expiry, also while the server is sending."""
+    """An open connection does not bypass the expiry, even while the server is sending."""
     address, _ = served
     monkeypatch.setattr(sys.modules[__name__], "PAUSE_S", 0.0)
     brief = identity(tmp_path / "brief", authority, ANN, lifetime_s=1.5)
@@ -291,7 +291,7 @@ async def test_a_stream_ends_with_the_certificate_that_opened_it(
 async def test_a_stream_ends_with_the_authority_that_it_was_opened_by(
     served, tmp_path: Path, authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Soon after it is believed no more, though nobody calls; whoever has moved goes on."""
+    """The stream ends soon after its CA is removed. Clients of the new CA continue."""
     monkeypatch.setattr(credentials_module, "LOOK_S", 0.0)
     monkeypatch.setattr(credentials_module, "WATCH_S", 0.1)
     address, router = served
@@ -335,7 +335,7 @@ async def test_a_stream_ends_with_the_authority_that_it_was_opened_by(
 async def test_a_watch_moves_to_the_new_certificate_by_itself(
     served, tmp_path: Path, authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """So it is not ended when the older one expires."""
+    """The watch therefore survives the expiry of the old certificate."""
     monkeypatch.setattr(credentials_module, "LOOK_S", 0.0)
     address, _ = served
     mine = identity(tmp_path / "me", authority, ANN)
@@ -357,8 +357,10 @@ async def test_a_watch_moves_to_the_new_certificate_by_itself(
 async def test_whoever_is_revoked_loses_his_streams_and_every_call(
     served, tmp_path: Path, authority: Authority
 ) -> None:
-    """At once. One that was issued soon after is worth nothing, too: by a router that had not heard
-    of it, or has another time. A later one is good again.
+    """Revocation is immediate, and covers a certificate issued shortly afterwards.
+
+    Such a certificate may come from a router that lags or whose clock differs. A later one is
+    valid.
     """
     address, router = served
     ann = identity(tmp_path / "ann", authority, ANN)
@@ -385,7 +387,7 @@ async def test_whoever_is_revoked_loses_his_streams_and_every_call(
 async def test_files_that_cannot_be_used_leave_the_old_ones_in_force(
     tmp_path: Path, authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Three files are not replaced at once."""
+    """The three files cannot be replaced atomically."""
     own = identity(tmp_path, authority, ANN)
     before = own.newest()
     write_whole(own.files.key, key_pem(new_key()), private=True)
@@ -399,7 +401,7 @@ async def test_files_that_cannot_be_used_leave_the_old_ones_in_force(
 
 
 async def test_a_key_is_its_owners_alone(tmp_path: Path, authority: Authority) -> None:
-    """From its first byte on, in a folder of his own."""
+    """The key and its directory are private from the moment they are created."""
     own = identity(tmp_path / "new", authority, ANN)
     assert own.files.key.stat().st_mode & 0o777 == 0o600
     assert own.files.key.parent.stat().st_mode & 0o777 == 0o700
@@ -407,7 +409,7 @@ async def test_a_key_is_its_owners_alone(tmp_path: Path, authority: Authority) -
 
 
 async def test_older_versions_of_tls_are_refused(tmp_path: Path, authority: Authority) -> None:
-    """gRPC takes 1.2, and can only say so."""
+    """gRPC accepts TLS 1.2 and only reports the version, so Conveyor must reject it."""
     own = identity(tmp_path, authority, ANN)
     context = {"transport_security_type": [b"ssl"], "x509_pem_cert": [own.newest().chain_pem]}
     assert own.caller({**context, "ssl_tls_version": [b"TLSv1.3"]}).principal == ANN
@@ -419,7 +421,7 @@ async def test_older_versions_of_tls_are_refused(tmp_path: Path, authority: Auth
 async def test_a_sidecar_lets_nobody_of_another_namespace_in(
     tmp_path: Path, authority: Authority
 ) -> None:
-    """Whatever he asks: lanes and accounts name no namespace."""
+    """This applies to all calls, because lanes and accounts name no namespace."""
     own = identity(tmp_path / "own", authority, Principal(Role.SIDECAR, "a", "shop"))
     server = Server(
         "127.0.0.1:0",
@@ -449,7 +451,7 @@ async def test_a_sidecar_lets_nobody_of_another_namespace_in(
 async def test_a_sidecar_answers_people_by_way_of_a_router(
     tmp_path: Path, authority: Authority
 ) -> None:
-    """A router itself may not look at dead letters; whoever looks at its dashboard may."""
+    """A router may read dead letters only on behalf of a dashboard user."""
     own = identity(tmp_path / "a", authority, Principal(Role.SIDECAR, "a", "shop"))
     router = identity(tmp_path / "router", authority, ROUTER)
     server = Server(
@@ -483,7 +485,7 @@ async def test_a_sidecar_answers_people_by_way_of_a_router(
 async def test_an_authority_is_replaced_once_everybody_believes_the_next(
     tmp_path: Path, authority: Authority
 ) -> None:
-    """Whoever knows the old one alone cannot call a router with a certificate of the new one."""
+    """A client that trusts only the old CA cannot call a router that uses the new one."""
     newer = Authority.create(time.time())
     router = identity(tmp_path / "router", newer, ROUTER)
     write_whole(router.files.authorities, newer.pem + authority.pem)

@@ -39,7 +39,7 @@ CALLERS = {
     "A": Principal(Role.OPERATOR, "ann"),
     "R": Principal(Role.ROUTER, "2"),
 }
-"""The eighth is a stranger, who cannot connect. Those of the bank ask about the shop."""
+"""The eighth caller is untrusted and cannot connect. The bank's callers ask about the shop."""
 TABLE = """
 control.v1.Accounts/ReadAccounts rofA roA
 control.v1.Barrier/Announce - -
@@ -126,13 +126,14 @@ service.v1.StageState/WriteState oA oA
 service.v1.Transform/Process - -
 service.v1.Transform/ProcessStream - -
 """
-"""Who may call a method about the namespace shop and its sidecar pod-a: of a router, and of a
-sidecar of the shop.
+"""The allowed callers of each method, on a router and on a sidecar of the shop.
+
+The requests concern the namespace shop and its sidecar pod-a.
 """
 
 
 def hosting(own: Credentials, rpcs: list[Rpc]) -> Server:
-    """Return a server that answers every method with nothing, once the caller is let in."""
+    """Return a server that gives admitted callers an empty response to every method."""
     options = ServerOptions(credentials=own.server())
     server = Server("127.0.0.1:0", options, extra_interceptors=[CallerInterceptor(own)])
 
@@ -163,7 +164,7 @@ def _streaming(method: Any) -> tuple[bool, bool]:
 
 
 async def may_call(channel: LeaderChannel, rpc: Rpc) -> bool:
-    """Whether a call reaches its handler."""
+    """Return whether a call reaches its handler."""
     request = request_about(rpc, TEXTS, DOCUMENT)
     takes, gives = _streaming(rpc.descriptor)
     serialize = rpc.request.SerializeToString
@@ -202,7 +203,7 @@ async def may_call(channel: LeaderChannel, rpc: Rpc) -> bool:
 async def test_everybody_calls_what_the_table_says_and_nothing_else(
     who: Principal, column: int, tmp_path: Path
 ) -> None:
-    """A method that is new has to be written there, and is closed until then."""
+    """A new method must be added to the table, and is denied until then."""
     authority, rpcs = Authority.create(time.time()), every_rpc()
     own = credentials_of(tmp_path / "server", authority, who)
     to = CallSecurity.to_routers if who.role is Role.ROUTER else CallSecurity.to_sidecars

@@ -1,4 +1,4 @@
-"""Keys are their owner's alone: made so, mended, or refused in words that say what to do."""
+"""Private keys are created private, fixed if they are not, or rejected with a remedy."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def mode(path: Path) -> int:
 
 @pytest.fixture
 def files(tmp_path: Path) -> IdentityFiles:
-    """Somebody's identity, in folders that were not there."""
+    """An identity in newly created directories."""
     made, key, authority = tmp_path / "new" / "identity", new_key(), Authority.create(time.time())
     files = IdentityFiles.within(made)
     write_whole(files.key, key_pem(key), private=True)
@@ -32,7 +32,7 @@ def files(tmp_path: Path) -> IdentityFiles:
 
 
 def test_keys_and_their_folders_are_made_for_their_owner(files: IdentityFiles) -> None:
-    """Whatever the umask says, and the folders above as well."""
+    """This holds regardless of the umask, and for the parent directories too."""
     assert mode(files.key) == 0o600
     assert mode(files.key.parent) == 0o700
     assert mode(files.key.parent.parent) == 0o700
@@ -41,7 +41,7 @@ def test_keys_and_their_folders_are_made_for_their_owner(files: IdentityFiles) -
 def test_a_loose_key_is_mended_with_a_warning(
     files: IdentityFiles, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """As copying and Kubernetes volumes leave them."""
+    """Copying and Kubernetes volumes leave such permissions."""
     files.key.chmod(0o664)
     assert Credentials(files, "conveyor").principal == ANN
     assert mode(files.key) == 0o600
@@ -52,7 +52,7 @@ def test_a_loose_key_is_mended_with_a_warning(
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="gives a file to another user")
 def test_a_loose_key_of_another_user_is_refused(files: IdentityFiles) -> None:
-    """Its group may read it: so a secret is mounted for processes that are not root."""
+    """Group access is allowed, because Secrets are mounted that way for non-root processes."""
     os.chown(files.key, 12_345, -1)
     files.key.chmod(0o644)
     with pytest.raises(IdentityError, match=rf"\(mode 644\); .* `chmod go= {files.key}`, "):
@@ -63,5 +63,5 @@ def test_a_loose_key_of_another_user_is_refused(files: IdentityFiles) -> None:
 
 
 def test_what_is_not_there_is_no_danger(tmp_path: Path) -> None:
-    """It will be made as it has to be."""
+    """A missing file will be created with the right permissions."""
     assert keep_private(tmp_path / "none") == ""

@@ -1,4 +1,4 @@
-"""Join tokens: one line, whole or refused, and nothing secret with the routers."""
+"""Join tokens are one line, detect corruption, and leave no secret with the routers."""
 
 import time
 
@@ -18,7 +18,7 @@ def token() -> JoinToken:
 
 
 def test_a_token_is_read_as_it_was_written(tmp_path) -> None:
-    """Also broken by a terminal, and from a file with an end of line."""
+    """Parsing tolerates line wrapping by a terminal and a trailing newline."""
     made = token()
     assert JoinToken.parse(str(made)) == made
     assert JoinToken.parse(f" {str(made)[:40]}\r\n  {str(made)[40:]} \n") == made
@@ -30,7 +30,7 @@ def test_a_token_is_read_as_it_was_written(tmp_path) -> None:
 
 
 def test_a_wrong_character_or_a_missing_end_is_noticed() -> None:
-    """Before anybody is asked."""
+    """The error is found before any router is called."""
     text = str(token().at(()))
     other = "A" if text[50] != "A" else "B"
     with pytest.raises(ValueError, match="invalid checksum"):
@@ -42,7 +42,7 @@ def test_a_wrong_character_or_a_missing_end_is_noticed() -> None:
 
 
 def test_what_the_routers_know_does_not_let_anybody_join() -> None:
-    """They have the public key; the secret and the private key stay with the holder."""
+    """Routers have only the public key. The secret and private key stay with the holder."""
     made = token()
     anchor = x509.load_pem_x509_certificate(anchor_pem(made.token_id, made.public_key, NOW))
     chain, _ = made.credentials(NOW)
@@ -52,7 +52,7 @@ def test_what_the_routers_know_does_not_let_anybody_join() -> None:
 
 
 def test_the_holder_knows_the_authority_by_its_key() -> None:
-    """What routers present was signed by it."""
+    """The routers' certificates verify against the CA key in the token."""
     believed = x509.load_pem_x509_certificate(token().authorities_pem(NOW))
     assert believed.subject == AUTHORITY.certificate.subject
     assert believed.public_key() == AUTHORITY.certificate.public_key()

@@ -1,4 +1,4 @@
-"""A URI names one principal in exactly one form, or nobody."""
+"""Each principal has exactly one URI form, and all other forms are invalid."""
 
 import pytest
 
@@ -15,7 +15,7 @@ FORMS = {
 
 @pytest.mark.parametrize(("path", "principal"), FORMS.items())
 def test_a_principal_and_its_uri_are_one_to_one(path: str, principal: Principal) -> None:
-    """Also with the trust domain before it."""
+    """The mapping also holds with the trust domain."""
     assert principal.path == path
     assert principal.uri("conveyor") == f"spiffe://conveyor{path}"
     assert principal_in((principal.uri("conveyor"),), "conveyor") == principal
@@ -43,13 +43,13 @@ def test_a_principal_and_its_uri_are_one_to_one(path: str, principal: Principal)
     ],
 )
 def test_what_has_another_form_is_nobody(uri: str) -> None:
-    """Nothing is decoded, normalised or cut."""
+    """URIs are not decoded, normalized or truncated."""
     with pytest.raises(ValueError, match="is not a valid identity in the trust domain conveyor"):
         principal_in((uri,), "conveyor")
 
 
 def test_a_certificate_has_one_uri() -> None:
-    """Two would leave open who it is."""
+    """Two URIs would make the identity ambiguous."""
     uri = "spiffe://conveyor/operator/ann"
     for uris in ((), (uri, uri)):
         with pytest.raises(ValueError, match="must have exactly one"):
@@ -67,13 +67,13 @@ def test_a_certificate_has_one_uri() -> None:
     ],
 )
 def test_a_name_that_no_uri_could_have_is_refused(role: Role, name: str, namespace: str) -> None:
-    """When the principal is made, before anything is signed."""
+    """The name is validated when the principal is created, before anything is signed."""
     with pytest.raises(ValueError, match=r"is not a valid \w+ name"):
         Principal(role, name, namespace)
 
 
 def test_who_may_have_vouched_for_somebody() -> None:
-    """Sidecars alone vouch, and for as many processes as one may have."""
+    """Only sidecars request certificates for workers, up to the worker limit."""
     pod = Principal(Role.SIDECAR, "pod-7-2", "shop")
     paths = [f"/ns/shop/sidecar/{name}" for name in ("pod-7-2", "pod-7", "pod")]
     assert list(pod.revoked_with) == paths

@@ -33,6 +33,12 @@ class RouterCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics."""
+        yield from self._gauges()
+        yield from self._counters()
+        yield from self._state_metrics()
+        yield from self._call_metrics()
+
+    def _gauges(self) -> Iterator[Metric]:
         plane, status = self._plane, self._plane.node.status()
         gauges: dict[str, tuple[str, float]] = {
             "conveyor_router_has_leader": ("Whether a leader is known", has_leader(plane)),
@@ -77,6 +83,9 @@ class RouterCollector(Collector):
             )
         for name, (text, value) in gauges.items():
             yield GaugeMetricFamily(name, text, value=float(value))
+
+    def _counters(self) -> Iterator[Metric]:
+        plane = self._plane
         for name, number in sorted(plane.node.statistics().items()):
             full, text = f"conveyor_raft_{name}", description_of(name)
             if is_level(name):
@@ -95,8 +104,6 @@ class RouterCollector(Collector):
             "Writes to the backup store that were rejected because a newer leader writes there",
             value=float(plane.refused_saves),
         )
-        yield from self._state_metrics()
-        yield from self._call_metrics()
 
     def _state_metrics(self) -> Iterator[Metric]:
         state = self._plane.feed.state

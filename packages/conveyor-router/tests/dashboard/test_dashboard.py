@@ -1,4 +1,4 @@
-"""What a browser asks of the dashboard, and what it is told."""
+"""The dashboard's HTTP requests and responses."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ async def browser(cluster: Any, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
 
 
 async def test_pages_tell_what_the_commands_tell(cluster: Any, browser: Browser) -> None:
-    """Of pipelines, of one of them, of routers, sidecars and services."""
+    """Covers the pipeline list, one pipeline, routers, sidecars and services."""
     await cluster.run_flights()
     await cluster.admin.apply([cluster.pipeline("idle", source="nobody", sink="out")])
     listed = await browser.first("pipelines")
@@ -90,7 +90,7 @@ async def test_pages_tell_what_the_commands_tell(cluster: Any, browser: Browser)
 async def test_only_changes_are_sent_and_nobody_is_asked_for_nobody(
     cluster: Any, browser: Browser
 ) -> None:
-    """Two who look at a page cost as many questions as one; none are left when they go."""
+    """Two viewers cost as many polls as one, and polling stops when they leave."""
     calls = cluster.leader.server.statistics.calls
 
     def asked() -> int:
@@ -119,7 +119,7 @@ async def test_only_changes_are_sent_and_nobody_is_asked_for_nobody(
 async def test_what_users_write_stays_text_and_others_pages_cannot_read_it(
     cluster: Any, browser: Browser
 ) -> None:
-    """No page is made of data here, scripts come from files alone, and another host is none."""
+    """Data is never rendered as HTML, inline scripts are blocked, and other hosts are rejected."""
     await cluster.register("a", ("source", "in"), pod_name=MARKUP)
     async with browser.session.get("/") as page:
         assert "script-src 'self'" in page.headers["content-security-policy"]
@@ -138,7 +138,7 @@ async def test_what_users_write_stays_text_and_others_pages_cannot_read_it(
 async def test_only_a_page_of_the_dashboard_can_pause_a_pipeline(
     cluster: Any, browser: Browser
 ) -> None:
-    """Not one of another site, even where nobody has to prove who he is."""
+    """Other sites cannot, even in an unsecured cluster."""
     await cluster.run_flights()
     own = {"origin": str(browser.session._base_url).rstrip("/"), "x-conveyor-page": "1"}
 
@@ -172,7 +172,7 @@ async def test_only_a_page_of_the_dashboard_can_pause_a_pipeline(
 async def test_from_other_machines_one_only_looks_where_nobody_proves_who_he_is(
     cluster: Any, exposure: Exposure
 ) -> None:
-    """The pages say so, and offer nothing."""
+    """The pages are marked read-only and offer no actions."""
     dashboard = Dashboard("127.0.0.1:0", cluster.leader.address, None)
     dashboard._exposure = exposure
     serving = asyncio.create_task(dashboard.run(lambda *_: []))

@@ -1,4 +1,4 @@
-"""Figures that nobody counts, from what sidecars do count."""
+"""Rates and latencies estimated from the sidecars' counters."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from conveyor_router.dashboard.page_data import waiting_on
 
 
 def status(read: int, opened: int, sent: int) -> PipelineStatusResponse:
-    """A source that has read so many records, of which some are not done."""
+    """Return the status of a source with some unacknowledged records."""
     found = PipelineStatusResponse()
     source, sink = found.stages.add(stage="in"), found.stages.add(stage="out")
     source.total.records_in, source.total.open_records = read, opened
@@ -18,7 +18,7 @@ def status(read: int, opened: int, sent: int) -> PipelineStatusResponse:
 
 
 def test_a_record_needs_as_long_as_those_before_it_take_to_leave() -> None:
-    """100 leave in a second while 50 are there: each stays for half a second."""
+    """With 50 in flight and 100 acknowledged per second, each takes half a second."""
     flow = FlowFigures()
     assert flow.measure(status(1_000, 50, 950), 0.0) == ({}, {})
     figures = flow.measure(status(2_000, 50, 1_950), 10.0)
@@ -30,7 +30,7 @@ def test_a_record_needs_as_long_as_those_before_it_take_to_leave() -> None:
 
 
 def test_a_sidecar_that_begins_anew_makes_no_figure_wrong() -> None:
-    """It counts from zero again."""
+    """Its counters restart from zero."""
     flow = FlowFigures()
     flow.measure(status(1_000, 50, 950), 0.0)
     assert flow.measure(status(10, 0, 10), 10.0) == ({}, {})

@@ -1,4 +1,4 @@
-"""Position commits of many sidecars become few log entries."""
+"""Position commits from many sidecars are batched into few log entries."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from conveyor_router.duties.checkpointer import Checkpointer
 
 
 class Log:
-    """Stands for the plane: notes the commands, answers as told."""
+    """A fake control plane that records commands and returns scripted outcomes."""
 
     def __init__(self) -> None:
         self.commands: list[Any] = []
@@ -45,7 +45,7 @@ def commit(number: int, position: bytes = b"x") -> PositionCommit:
 @pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_commits_of_one_pause_share_an_entry() -> None:
-    """Each caller gets the answers to its own items."""
+    """Each caller gets the results of its own items."""
     log, checkpointer = Log(), Checkpointer()
 
     async def refuse_third(command: Any) -> Outcome:
@@ -70,7 +70,7 @@ async def test_commits_of_one_pause_share_an_entry() -> None:
 @pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_the_log_grows_with_time_and_not_with_sidecars() -> None:
-    """Fifty sidecars that commit without a pause make one entry each 50 ms, all together."""
+    """Fifty sidecars that commit continuously produce one entry per 50 ms in total."""
     log, checkpointer = Log(), Checkpointer()
     rounds, sidecars = 8, 50
     loop = asyncio.get_running_loop()
@@ -92,7 +92,7 @@ async def test_the_log_grows_with_time_and_not_with_sidecars() -> None:
 
 @pytest.mark.asyncio
 async def test_entries_are_bounded_in_items_and_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What does not fit goes into the next entry; a request is never split."""
+    """The overflow goes into the next entry, and a request is never split."""
     monkeypatch.setattr(module, "PAUSE_S", 0)
     monkeypatch.setattr(module, "BATCH_ITEMS_MAX", 3)
     monkeypatch.setattr(module, "BATCH_BYTES_MAX", 2_000)
@@ -112,7 +112,7 @@ async def test_entries_are_bounded_in_items_and_bytes(monkeypatch: pytest.Monkey
 
 @pytest.mark.asyncio
 async def test_what_waits_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """More than that is told to come back."""
+    """Further commits get a busy error."""
     monkeypatch.setattr(module, "WAITING_ITEMS_MAX", 1)
     checkpointer = Checkpointer()
     async with asyncio.TaskGroup() as group:
@@ -126,7 +126,7 @@ async def test_what_waits_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_a_failed_entry_fails_its_callers_and_nobody_else() -> None:
-    """The duty goes on."""
+    """The duty keeps running."""
     log, checkpointer = Log(), Checkpointer()
 
     async def fail(command: Any) -> Outcome:
@@ -145,7 +145,7 @@ async def test_a_failed_entry_fails_its_callers_and_nobody_else() -> None:
 
 @pytest.mark.asyncio
 async def test_the_end_of_leading_is_told_to_who_waits() -> None:
-    """Nobody waits for a duty that is over."""
+    """Queued commits fail when the duty ends."""
     checkpointer = Checkpointer()
     duty = asyncio.ensure_future(checkpointer.run(Log()))  # type: ignore[arg-type]
     await asyncio.sleep(0)

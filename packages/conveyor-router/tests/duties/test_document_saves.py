@@ -1,4 +1,4 @@
-"""What is applied is outside of the cluster at once, unless a newer leader saves there."""
+"""Applied documents are saved to the backup store at once, unless the save is fenced."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ async def create(plane: ControlPlane, name: str) -> None:
 
 
 async def saved(store: FaultyStore, *names: str) -> CatalogManifest:
-    """Return what is saved when it has exactly these pipelines."""
+    """Wait until exactly these pipelines are saved, and return the saved data."""
     while True:
         manifest = await DocumentCatalog(store).newest()
         found = [] if manifest is None else [entry.name for entry in manifest.entries]
@@ -92,7 +92,7 @@ async def test_a_store_that_fails_is_told_once_and_misses_nothing(
 async def test_a_leader_of_the_past_is_refused_until_its_state_is_newer(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """As an empty cluster is, until a backup is restored into it."""
+    """The same applies to an empty cluster until a backup is restored into it."""
     store = FaultyStore(MemoryStore())
     await DocumentCatalog(store).save(RouterState(), 1_000_000)
     async with router_cluster() as (router,), saving(router.plane, store):
@@ -110,7 +110,7 @@ async def test_a_leader_of_the_past_is_refused_until_its_state_is_newer(
 async def test_the_planner_goes_on_from_an_older_state_with_newer_documents(
     cluster: Any,
 ) -> None:
-    """Who had the work last has it again, with the partitions that another one read before."""
+    """The last owner gets its work back, including partitions that another sidecar had read."""
     offers = ("source", "in"), ("sink", "out")
     await cluster.register("a", *offers)
     await cluster.register("b", *offers)

@@ -1,4 +1,4 @@
-"""The planner's moments: what it proposes is the registry's business."""
+"""When the planner runs. The registry's tests cover what it proposes."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ async def phase(router: InProcessRouter, wanted: PipelinePhase) -> None:
 
 @pytest.mark.asyncio
 async def test_it_plans_whenever_something_changed(router: InProcessRouter) -> None:
-    """Documents, sidecars, the last position, and what is disabled."""
+    """Covers documents, sidecars, the final position, and disabling a pipeline."""
     plane = router.plane
     async with asyncio.TaskGroup() as group:
         duty = group.create_task(Planner(plane).run())
@@ -93,7 +93,7 @@ async def test_it_plans_whenever_something_changed(router: InProcessRouter) -> N
 
 @pytest.mark.asyncio
 async def test_a_pipeline_stops_when_its_sidecars_have_drained(router: InProcessRouter) -> None:
-    """What a heartbeat says under the draining table counts, and nothing earlier."""
+    """Only heartbeats sent under the draining table count."""
     plane, planner = router.plane, Planner(router.plane)
     for command in (create(pipeline()), sidecar("a", "Source", "in"), sidecar("b", "Sink", "out")):
         await plane.propose(command)
@@ -128,7 +128,7 @@ async def test_a_pipeline_stops_when_its_sidecars_have_drained(router: InProcess
 async def test_a_partition_moves_when_its_owner_has_released_it(
     router: InProcessRouter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What the owner says under the table that tells it to; or when the time for it is over."""
+    """It moves when the owner confirms under the new table, or after a timeout."""
     plane, planner = router.plane, Planner(router.plane)
     for command in (create(pipeline()), sidecar("a", "Source", "in"), sidecar("b", "Sink", "out")):
         await plane.propose(command)
@@ -172,7 +172,7 @@ async def test_a_partition_moves_when_its_owner_has_released_it(
 async def test_an_instance_leaves_when_it_has_ended_what_it_had_begun(
     router: InProcessRouter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Another one has begun by then; a sidecar that says nothing is waited for in vain."""
+    """Its replacement has started by then. An unresponsive sidecar times out."""
     plane, planner = router.plane, Planner(router.plane)
     for command in (create(pipeline()), sidecar("a", "Source", "in"), sidecar("b", "Sink", "out")):
         await plane.propose(command)
@@ -210,7 +210,7 @@ async def test_an_instance_leaves_when_it_has_ended_what_it_had_begun(
 async def test_a_plan_continues_the_trace_of_the_apply(
     router: InProcessRouter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Once: later plans are nobody's consequence."""
+    """Only the first plan belongs to that trace."""
     exporter = InMemorySpanExporter()
     provider = TracerProvider(shutdown_on_exit=False)
     provider.add_span_processor(SimpleSpanProcessor(exporter))
@@ -234,7 +234,7 @@ async def test_a_plan_continues_the_trace_of_the_apply(
 async def test_an_overtaken_plan_is_made_again(
     router: InProcessRouter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The log refuses what it overtook, and the next plan fits."""
+    """An outdated plan is rejected, and the next one succeeds."""
     plane, planner = router.plane, Planner(router.plane)
     for command in (create(pipeline()), sidecar("a", "Source", "in"), sidecar("b", "Sink", "out")):
         await plane.propose(command)
@@ -246,7 +246,7 @@ async def test_an_overtaken_plan_is_made_again(
                 yield commands
             else:
                 stale.append(True)
-                # The second part of a plan is not proposed when the first was refused.
+                # The second part of a plan is not proposed if the first was rejected.
                 gone = RouterCommand.EnablePipeline(pipeline_id="default/gone")
                 yield [gone, gone]
 

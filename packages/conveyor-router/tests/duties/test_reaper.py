@@ -1,4 +1,4 @@
-"""Silence becomes recorded decisions."""
+"""Missed heartbeats lead to recorded lease expiries."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ async def router() -> AsyncIterator[InProcessRouter]:
 
 
 class Time:
-    """The monotonic time of a plane, in the test's hand."""
+    """A fake monotonic clock for a control plane."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now = ControlPlane.now_ms()
@@ -45,7 +45,7 @@ async def register(router: InProcessRouter, count: int) -> None:
 async def test_a_silent_sidecar_is_unhealthy_then_gone(
     router: InProcessRouter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """After one lease, after two more; whoever speaks stays."""
+    """It is unhealthy after one lease and removed after two more. Live sidecars stay."""
     time = Time(monkeypatch)
     await register(router, 2)
     plane = router.plane
@@ -65,7 +65,7 @@ async def test_a_silent_sidecar_is_unhealthy_then_gone(
 async def test_a_mass_expiry_is_held_back_until_a_quorum_confirms(
     router: InProcessRouter, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A reported hold first, decisions one lease later."""
+    """The delay is reported first, and the decisions follow one lease later."""
     time = Time(monkeypatch)
     await register(router, 6)
     time.now += LEASE_MS
@@ -85,7 +85,7 @@ async def test_a_mass_expiry_is_held_back_until_a_quorum_confirms(
 async def test_a_leader_that_stood_still_expires_nobody(
     router: InProcessRouter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What was said in the meantime is still on its way to it."""
+    """Heartbeats sent during the stall have not been processed yet."""
     time = Time(monkeypatch)
     await register(router, 2)
     looking = asyncio.create_task(reap(router.plane, 0.05))
@@ -99,7 +99,7 @@ async def test_a_leader_that_stood_still_expires_nobody(
 
 @pytest.mark.asyncio
 async def test_a_quiet_look_writes_nothing(router: InProcessRouter) -> None:
-    """Looking costs no log entry."""
+    """A check that finds nothing writes no log entry."""
     await register(router, 2)
     before = router.node.status().last_index
     await reap_once(router.plane)
@@ -108,7 +108,7 @@ async def test_a_quiet_look_writes_nothing(router: InProcessRouter) -> None:
 
 @pytest.mark.asyncio
 async def test_a_quarantine_ends(router: InProcessRouter, monkeypatch: pytest.MonkeyPatch) -> None:
-    """After its time a record may reach its service again; not before."""
+    """A record is released only after the retention period."""
     plane = router.plane
     await plane.propose(RouterCommand.CreatePipeline(pipeline_id="p", manifest=b"{}", digest="d"))
     poison = {"stage": "s", "fingerprint": "0f" * 16, "size": 9}

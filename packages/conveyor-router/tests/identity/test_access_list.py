@@ -151,7 +151,9 @@ async def test_an_operator_of_a_namespace_learns_nothing_about_others(service: S
     service.saw("/ns/shop/reader/eve")
     service.caller = Principal(Role.OPERATOR, "bob", "shop")
     assert await service.revoked() == {"/ns/shop/reader/eve": False}
-    with pytest.raises(NotFoundError, match=r"sidecar etl of namespace shop is not known to the routers$"):
+    with pytest.raises(
+        NotFoundError, match=r"sidecar etl of namespace shop is not known to the routers$"
+    ):
         await service.revoke("sidecar", "etl")
 
 

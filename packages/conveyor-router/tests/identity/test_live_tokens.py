@@ -1,4 +1,4 @@
-"""Whoever has a join token is known by it for as long as it is valid."""
+"""A join token authenticates its holder for as long as it is valid."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from conveyor_router.identity.own_identity import own_identity
 
 
 def shown_by(security: CallSecurity) -> AuthContext:
-    """Return what gRPC says of a connection of somebody."""
+    """Return the gRPC auth context of a peer's connection."""
     chain = x509.load_pem_x509_certificates(security.newest().chain)
     own, *others = (one.public_bytes(Encoding.PEM) for one in chain)
     return {
@@ -33,7 +33,7 @@ def shown_by(security: CallSecurity) -> AuthContext:
 
 @pytest.mark.asyncio
 async def test_a_newcomer_is_proved_once_and_not_without_his_token(tmp_path: Path) -> None:
-    """A proof takes half a millisecond of a router, and he may call often."""
+    """Verification takes half a millisecond, and the holder may call often."""
     tokens = LiveTokens(pods=False)
     settings = RouterSettings(node_id=1, data_dir=tmp_path, listen_addr="10.0.0.1:50051")
     own = await own_identity(settings, tokens)

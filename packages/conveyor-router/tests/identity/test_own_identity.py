@@ -1,4 +1,4 @@
-"""A router's certificate comes from the first place that has one, and stays new by itself."""
+"""A router takes its certificate from the first available source, and renews it."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ async def found(one: RouterSettings) -> OwnIdentity:
 
 
 async def test_who_can_be_reached_is_secured(tmp_path: Path) -> None:
-    """Unless the network is trusted; loopback is, until it has had a certificate."""
+    """The exceptions are a trusted network, and loopback without an earlier certificate."""
     assert not is_secured(settings(tmp_path))
     assert is_secured(settings(tmp_path, **ELSEWHERE))
     assert is_secured(settings(tmp_path, raft_addr="10.0.0.1:50052"))
@@ -40,7 +40,7 @@ async def test_who_can_be_reached_is_secured(tmp_path: Path) -> None:
 
 
 async def test_the_first_router_makes_the_authority_once(tmp_path: Path) -> None:
-    """Its next life has the same, and a new certificate. Its directory may be a new disk."""
+    """A restart keeps the CA and issues a new certificate. The directory may be a new disk."""
     (tmp_path / "lost+found").mkdir()
     first = await found(settings(tmp_path, **ELSEWHERE))
     again = await found(settings(tmp_path, **ELSEWHERE))
@@ -56,7 +56,7 @@ async def test_the_first_router_makes_the_authority_once(tmp_path: Path) -> None
 
 
 async def test_routers_that_begin_together_need_one_authority(tmp_path: Path) -> None:
-    """Else each would make its own; the error names the ways out."""
+    """Otherwise each would create its own CA. The error lists the alternatives."""
     peers = {**ELSEWHERE, "peers": ("10.0.0.2:50052",)}
     with pytest.raises(ConfigError, match="conveyor token create --router"):
         await found(settings(tmp_path / "one", **peers))
@@ -72,14 +72,14 @@ async def test_routers_that_begin_together_need_one_authority(tmp_path: Path) ->
 
 
 async def test_a_router_of_an_open_cluster_makes_no_authority_of_its_own(tmp_path: Path) -> None:
-    """The others would make theirs, and the cluster would fall apart."""
+    """The other routers would create their own CAs, which would split the cluster."""
     (tmp_path / "LOCK").touch()
     with pytest.raises(ConfigError, match="previously ran without certificates"):
         await found(settings(tmp_path, **ELSEWHERE))
 
 
 async def test_the_certificate_of_another_router_is_refused(tmp_path: Path) -> None:
-    """A copied folder of certificates is the usual mistake."""
+    """Copying the identity directory is a common mistake."""
     await found(settings(tmp_path))
     files = IdentityFiles.within(tmp_path / "identity")
     given = {"certificate": files.certificate, "key": files.key, "ca": files.authorities}
@@ -89,7 +89,7 @@ async def test_the_certificate_of_another_router_is_refused(tmp_path: Path) -> N
 
 
 async def test_a_renewal_keeps_the_key(tmp_path: Path) -> None:
-    """So one file changes, at once."""
+    """Only one file changes, so the renewal is atomic."""
     own = await found(settings(tmp_path))
     before = own.credentials.newest()
     own.renew()
@@ -102,7 +102,7 @@ async def test_a_renewal_keeps_the_key(tmp_path: Path) -> None:
 
 
 async def test_a_token_for_another_trust_domain_is_no_way_in(tmp_path: Path) -> None:
-    """The setting that is missing is named."""
+    """The error names the missing setting."""
     own = await found(settings(tmp_path / "one"))
     assert own.authority is not None
     token = JoinToken.create(own.authority.certificate, "other", ("127.0.0.1:1",))

@@ -1,4 +1,4 @@
-"""Who uses the dashboard of a secured router: whoever has a pass, and of it what its signer may."""
+"""A secured dashboard requires a pass, and grants the permissions of its signer."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from conveyor_router.dashboard.server import Dashboard
 
 
 def credentials(router: IssuingRouter, who: Principal, folder: Path) -> Credentials:
-    """Somebody's files, as `conveyor login` writes them."""
+    """Return a user's identity files, as `conveyor login` writes them."""
     files, own = IdentityFiles.within(folder / who.name), router.issue(who)
     write_whole(files.key, own.key, private=True)
     write_whole(files.certificate, own.certificate)
@@ -55,7 +55,7 @@ async def shown(router: IssuingRouter, own: Credentials) -> AsyncIterator[aiohtt
 async def test_a_browser_sees_what_the_signer_of_its_pass_may(
     secured: IssuingRouter, tmp_path: Path
 ) -> None:
-    """And nobody sees anything without one, with another's, or when it has ended."""
+    """A missing, foreign or expired pass gives no access."""
     async with secured.channel(ANN) as channel:
         await RouterAdminClient(channel).apply([pipeline("shop"), pipeline("bank")])
     own = credentials(secured, Principal(Role.ROUTER, "1"), tmp_path)
@@ -92,7 +92,7 @@ async def test_a_browser_sees_what_the_signer_of_its_pass_may(
 async def test_a_browser_does_what_the_signer_of_its_pass_may(
     secured: IssuingRouter, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """In the signer's name: the routers check his rights, and their log says who it was."""
+    """The routers check the signer's permissions and audit the signer's name."""
     caplog.set_level(logging.INFO, "conveyor.audit")
     own = credentials(secured, Principal(Role.ROUTER, "1"), tmp_path)
     ann = make_pass(credentials(secured, ANN, tmp_path))

@@ -1,4 +1,4 @@
-"""What a pod gets for its service-account token, by the word of a Kubernetes API (a double)."""
+"""The identity that a pod gets for its token, with a fake Kubernetes API."""
 
 from __future__ import annotations
 
@@ -46,8 +46,9 @@ class Pod:
         self.folder = folder
 
     async def joined(self, token: str, name: str = "") -> tuple[Principal, CallSecurity]:
-        """Return who one becomes by a token, and what calls need as that; `name` is what one asks
-        for, by default what is due to `a-pod`.
+        """Join with a token, and return the principal and its TLS settings.
+
+        `name` is the requested name, by default the sidecar ID of `a-pod`.
         """
         name = name or sidecar_of_pod(token.partition(":")[0], "a-pod")
         (self.folder / "pod-token").write_text(token)
@@ -68,7 +69,7 @@ class Pod:
 
 @pytest_asyncio.fixture
 async def pod(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Pod]:
-    """A router that takes service-account tokens, and whom its API knows."""
+    """A router that accepts service account tokens, and the accounts that its API knows."""
     monkeypatch.setattr("conveyor_router.identity.token_review.POD_FILES", tmp_path)
     made = Authority.create(time.time())
     (tmp_path / "ca.pem").write_bytes(made.pem)
@@ -96,7 +97,7 @@ async def pod(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[
 
 
 async def test_a_service_account_that_is_named_is_an_operator(pod: Pod) -> None:
-    """It is called as Kubernetes says, whatever it says itself; all others are sidecars."""
+    """Its name comes from Kubernetes, not from the request. Other accounts become sidecars."""
     who, security = await pod.joined("conveyor:controller")
     assert str(who) == "operator controller"
     async with LeaderChannel([pod.router], security=security) as channel:
@@ -112,7 +113,7 @@ async def test_a_service_account_that_is_named_is_an_operator(pod: Pod) -> None:
 
 
 async def test_strangers_keep_no_pod_from_joining(pod: Pod) -> None:
-    """What pods connect with is known to everybody; a machine is answered by itself."""
+    """The pods' connection key is public, so each host has its own limits."""
     stranger = pod_security((pod.folder / "ca.pem").read_bytes(), "conveyor", time.time())
     assert str((await pod.joined("conveyor:default"))[0]).startswith("sidecar a-pod-")
     async with half_sent_joins(pod.router, stranger, NEWCOMERS_AT_ONCE + 10):
@@ -120,8 +121,9 @@ async def test_strangers_keep_no_pod_from_joining(pod: Pod) -> None:
 
 
 async def test_a_pod_gets_no_name_but_its_own(pod: Pod) -> None:
-    """Not that of a sidecar that is silent or yet to come, nor of one of its further processes,
-    though both pods have one service account.
+    """It cannot take the name of another pod's sidecar or workers.
+
+    This holds even if that sidecar is not running and both pods share a service account.
     """
     first, second = (sidecar_of_pod("conveyor", name) for name in ("a-pod", "a-pod-2"))
     for name in (first, f"{first}-2", "a-pod-2", sidecar_of_pod("shop", "a-pod-2")):
@@ -133,7 +135,7 @@ async def test_a_pod_gets_no_name_but_its_own(pod: Pod) -> None:
 
 
 async def test_the_longest_name_of_a_pod_leaves_room_for_further_processes(pod: Pod) -> None:
-    """And is not that of another pod that begins alike."""
+    """The name also differs from that of a pod with the same prefix."""
     name = sidecar_of_pod("conveyor", LONG)
     assert name != sidecar_of_pod("conveyor", LONG[:-1])
     _, security = await pod.joined("conveyor:long", name)

@@ -1,4 +1,4 @@
-"""Routers that join by tokens, over real TLS: what the certificate of one that is gone is worth."""
+"""The access of removed routers, in a cluster that joins by tokens over real TLS."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ FOR_ANN = ((FOR_KEY, ANN.path),)
 
 
 async def eventually(attempt: Callable[[], Awaitable[Any]], what: str, within_s: int = 60) -> None:
-    """Try something until it returns a true value; errors of routers are no answer."""
+    """Retry until the function returns a true value, ignoring router errors."""
 
     async def holds() -> bool:
         with suppress(RaftError, ControlError):
@@ -67,7 +67,7 @@ async def eventually(attempt: Callable[[], Awaitable[Any]], what: str, within_s:
 
 
 class Routers:
-    """A cluster whose first router has the test's authority; all others join it by tokens."""
+    """A cluster whose first router has the test's CA. The others join with tokens."""
 
     def __init__(self, folder: Path) -> None:
         self.first = IssuingRouter(folder / "1")
@@ -99,7 +99,7 @@ class Routers:
         )
 
     def remote(self, number: int) -> RemoteNode:
-        """Return a router's Raft port, as `conveyor raft` asks it on its machine."""
+        """Return a client for a router's Raft port, as `conveyor raft` uses on its machine."""
         own = self.settings[number].data_dir / "identity"
         tls = TlsConfig(
             certificate=own / "certificate.pem", key=own / "key.pem", ca=own / "authorities.pem"
@@ -111,7 +111,7 @@ class Routers:
             return await node.status()
 
     async def change(self, **change: Any) -> None:
-        """Have the membership changed by whoever leads."""
+        """Change the membership on the current leader."""
 
         async def attempt() -> bool:
             for number in self.running:
@@ -164,7 +164,7 @@ class Routers:
         await eventually(votes, f"router {number} to vote")
 
     async def codes(self, caller: int) -> set[grpc.StatusCode]:
-        """Return what a router's certificate gets from both ports of all that run but itself."""
+        """Return the status codes that a router's certificate gets on the others' ports."""
         found = set()
         for at in self.running.keys() - {caller}:
             async with self.dial(caller, at, raft=True) as channel:
@@ -186,7 +186,7 @@ class Routers:
 
 @pytest_asyncio.fixture
 async def routers(tmp_path: Path) -> AsyncIterator[Routers]:
-    """Three that vote."""
+    """Three voting routers."""
     made = Routers(tmp_path)
     made.start(1)
     try:
@@ -212,7 +212,7 @@ async def nothing() -> AsyncIterator[bytes]:
 
 
 async def test_a_removed_router_is_out_on_both_ports(routers: Routers) -> None:
-    """Its streams end, no method is left to it, sidecars are told; a restart forgets nothing."""
+    """Its streams end, all methods are denied and sidecars are told, even after a restart."""
     await routers.stop(3)
     await routers.lead(1)
     assert await routers.codes(3) == {OK}
@@ -254,7 +254,7 @@ async def test_a_removed_router_is_out_on_both_ports(routers: Routers) -> None:
 
 
 async def test_a_leader_that_removes_itself_is_out_until_it_has_a_token(routers: Routers) -> None:
-    """The next leader sees to it."""
+    """The next leader records the revocation."""
     await routers.lead(3)
     await routers.change(remove=[3])
     await routers.until_all_say(UNAUTHENTICATED, 3)
@@ -264,14 +264,14 @@ async def test_a_leader_that_removes_itself_is_out_until_it_has_a_token(routers:
 
 
 async def test_who_was_away_follows_a_router_that_was_added_again(routers: Routers) -> None:
-    """It has that number as revoked, and only that router, which leads, can tell it otherwise."""
+    """It has that ID as revoked, and only that router, now the leader, can correct this."""
     await routers.join(4)
     await routers.stop(4)
     await routers.change(remove=[4])
     await routers.until_all_say(UNAUTHENTICATED, 4)
     await routers.lead(1)
     async with routers.remote(3) as node:
-        await node.create_backup()  # by a snapshot, from which it begins next time
+        await node.create_backup()  # The next start uses this snapshot.
     await routers.stop(3)
 
     again = routers.settings[4]
@@ -298,7 +298,7 @@ async def test_who_was_away_follows_a_router_that_was_added_again(routers: Route
 
 
 async def test_after_a_lost_majority_the_lost_are_revoked_and_others_join(routers: Routers) -> None:
-    """Nobody has removed them, so an operator names them; a member cannot be named."""
+    """They were never removed, so an operator revokes them. A member cannot be revoked."""
     await asyncio.gather(*map(routers.stop, (1, 2, 3)))
     recover = ("raft", "recover", "--yes-i-may-lose-data", str(routers.settings[2].data_dir))
     assert await (await asyncio.create_subprocess_exec(program("conveyor"), *recover)).wait() == 0
@@ -323,7 +323,7 @@ async def test_after_a_lost_majority_the_lost_are_revoked_and_others_join(router
 async def test_a_router_joins_though_another_new_one_does_not_answer_yet(
     routers: Routers, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """As when two are started at once: its use of the token cannot be counted meanwhile."""
+    """When two start at once, the token's use cannot be recorded until the other responds."""
     caplog.set_level(logging.INFO, "conveyor_router.identity")
     token = await routers.token()
     await routers.change(add=[Member(NodeId(9), *free_addresses(2))])

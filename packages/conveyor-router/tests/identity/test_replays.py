@@ -1,4 +1,4 @@
-"""What was said once has no second effect, over real TLS; and a name belongs to one sidecar."""
+"""Replayed requests have no further effect, and each name belongs to one sidecar."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ A = Principal(Role.SIDECAR, "a", "default")
 
 
 async def token_for(secured: IssuingRouter, role: str, uses: int) -> JoinToken:
-    """Let somebody join."""
+    """Create a join token."""
     authority = x509.load_pem_x509_certificate(secured.issuer.pem)
     token = JoinToken.create(authority, "conveyor", (secured.address,))
     async with secured.channel(ANN) as channel:
@@ -50,7 +50,7 @@ async def token_for(secured: IssuingRouter, role: str, uses: int) -> JoinToken:
 
 
 async def join(token: JoinToken, name: str, key: Any = None) -> Principal:
-    """Return who one becomes by a token."""
+    """Join with a token, and return the principal."""
     request = JoinRequest(request=request_for(key or new_key()), name=name)
     answer = await join_cluster(token, request, timeout_s=20)
     return named(answer.certificate)
@@ -62,7 +62,7 @@ def named(certificate: bytes) -> Principal:
 
 
 def registration(boot: str) -> sidecar_pb2.RegisterSidecarRequest:
-    """What a sidecar `a` with a source and a sink says."""
+    """Return the registration of a sidecar `a` with a source and a sink."""
     source = info_pb2.ServiceDescription(name="in", kind=info_pb2.KIND_SOURCE, partitions=["p0"])
     sink = info_pb2.ServiceDescription(name="out", kind=info_pb2.KIND_SINK)
     services = [
@@ -77,7 +77,7 @@ def registration(boot: str) -> sidecar_pb2.RegisterSidecarRequest:
 
 
 async def test_a_join_token_is_used_once(secured: IssuingRouter) -> None:
-    """The same request again is the same use: its answer may have been lost."""
+    """A retry of the same request counts as the same use, as its response may be lost."""
     token, key = await token_for(secured, "reader", uses=1), new_key()
     for _ in range(2):
         assert await join(token, "eve", key) == Principal(Role.READER, "eve")
@@ -86,7 +86,7 @@ async def test_a_join_token_is_used_once(secured: IssuingRouter) -> None:
 
 
 async def test_old_words_of_a_sidecar_change_nothing(secured: IssuingRouter) -> None:
-    """Neither a commit of a position nor a heartbeat from before its restart."""
+    """Position commits and heartbeats from before its restart are ignored."""
 
     def commit(ordinal: int) -> checkpoint_pb2.PositionCommit:
         return checkpoint_pb2.PositionCommit(
@@ -131,7 +131,7 @@ async def test_old_words_of_a_sidecar_change_nothing(secured: IssuingRouter) -> 
 
 
 async def test_nobody_takes_the_name_of_a_sidecar_that_lives(secured: IssuingRouter) -> None:
-    """Though he has a token for sidecars; one that has lost its disk comes back a lease later."""
+    """A sidecar token is not enough. A sidecar that lost its disk can rejoin after a lease."""
     token = await token_for(secured, "sidecar", uses=2)
     assert await join(token, "a") == A
     async with secured.channel(A) as channel:
@@ -143,14 +143,14 @@ async def test_nobody_takes_the_name_of_a_sidecar_that_lives(secured: IssuingRou
             try:
                 assert await join(token, "a") == A
                 break
-            except RefusedError:  # no use of the token
+            except RefusedError:  # The token is not used up.
                 await asyncio.sleep(0.2)
     with pytest.raises(UnauthenticatedError):
         await join(token, "b")
 
 
 async def test_a_sidecar_vouches_for_its_own_processes(secured: IssuingRouter) -> None:
-    """And for nobody else."""
+    """It cannot get certificates for any other identity."""
     key = request_for(new_key())
     other = Principal(Role.SIDECAR, "a-3", "default")
     async with secured.channel(A) as channel, secured.channel(other) as of_other:
@@ -163,7 +163,9 @@ async def test_a_sidecar_vouches_for_its_own_processes(secured: IssuingRouter) -
         await SidecarClient(of_other).register_sidecar(
             sidecar_pb2.RegisterSidecarRequest(sidecar_id="a-3", boot_id="1", endpoint="b:9091")
         )
-        with pytest.raises(RefusedError, match="sidecar a-3 of namespace default is already running"):
+        with pytest.raises(
+            RefusedError, match="sidecar a-3 of namespace default is already running"
+        ):
             await client.renew(key, worker=3)
     async with secured.channel(ANN) as channel:
         with pytest.raises(InvalidRequestError, match="operator ann has no 2"):
@@ -171,7 +173,7 @@ async def test_a_sidecar_vouches_for_its_own_processes(secured: IssuingRouter) -
 
 
 async def test_who_is_revoked_takes_along_whom_he_has_vouched_for(secured: IssuingRouter) -> None:
-    """Whether these have ever registered or not, and whom they have vouched for themselves."""
+    """This covers workers that never registered, and the workers of workers."""
     key, presented = new_key(), []
     async with secured.channel(A) as channel:
         renewed = await IdentityClient(channel).renew(request_for(key), worker=9)
@@ -195,7 +197,7 @@ async def test_who_is_revoked_takes_along_whom_he_has_vouched_for(secured: Issui
 async def test_whose_request_does_not_arrive_keeps_nobody_with_his_token_waiting(
     secured: IssuingRouter,
 ) -> None:
-    """As with pods on a machine whose network loses packets."""
+    """This happens with pods on a host that loses packets."""
     token = await token_for(secured, "sidecar", uses=1)
     security = CallSecurity.to_join(token, time.time())
     async with half_sent_joins(secured.address, security, 2 * RECEIVED_AT_ONCE):

@@ -1,4 +1,4 @@
-"""Whose token it is, by the word of a Kubernetes API (a double, `harness.kubernetes_api`)."""
+"""Token reviews against a fake Kubernetes API (`harness.kubernetes_api`)."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def known(username: str = "system:serviceaccount:shop:orders", **changed: Any) -
 
 @pytest_asyncio.fixture
 async def api(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[KubernetesApi]:
-    """An API, and this process as a pod's."""
+    """A fake API, with this process configured as a pod."""
     monkeypatch.setattr("conveyor_router.identity.token_review.POD_FILES", tmp_path)
     async with KubernetesApi(tmp_path) as served:
         monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "localhost")
@@ -42,7 +42,7 @@ async def api(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[
 
 @pytest.mark.asyncio
 async def test_a_good_token_names_its_pod(api: KubernetesApi) -> None:
-    """With its namespace, which nobody can choose for himself."""
+    """The namespace comes from the token, so the pod cannot choose it."""
     api.tokens["good"] = known()
     assert await review("good") == ServiceAccount("shop", "orders", "orders-7d9c-x2", "0f6e")
 
@@ -62,7 +62,7 @@ async def test_a_good_token_names_its_pod(api: KubernetesApi) -> None:
 async def test_a_token_that_proves_nothing_is_refused(
     api: KubernetesApi, answer: dict[str, Any] | None, reason: str
 ) -> None:
-    """For good, and with the reason."""
+    """The rejection is permanent and gives the reason."""
     if answer is not None:
         api.tokens["bad"] = answer
     with pytest.raises(TokenRefused, match=reason):
@@ -73,7 +73,7 @@ async def test_a_token_that_proves_nothing_is_refused(
 async def test_an_api_that_knows_no_audiences_has_said_nothing(
     api: KubernetesApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It takes a token for itself, which any pod could have passed on."""
+    """Such an API accepts its own tokens, which any pod could have forwarded."""
     answer = {"status": {"authenticated": True, "user": known()["user"]}}
     monkeypatch.setattr(api, "_reviewed", lambda question: answer)
     with pytest.raises(TokenRefused, match="was not issued for the audience 'conveyor'"):
@@ -83,7 +83,7 @@ async def test_an_api_that_knows_no_audiences_has_said_nothing(
 @pytest.mark.asyncio
 @pytest.mark.parametrize("token", ["", "x" * 20_000])
 async def test_what_is_no_token_is_asked_nobody(api: KubernetesApi, token: str) -> None:
-    """Nor is a text without bounds."""
+    """Oversized tokens are not sent to the API either."""
     with pytest.raises(TokenRefused):
         await review(token)
     assert api.requests == []
@@ -91,7 +91,7 @@ async def test_what_is_no_token_is_asked_nobody(api: KubernetesApi, token: str) 
 
 @pytest.mark.asyncio
 async def test_the_pods_own_token_may_change(api: KubernetesApi, tmp_path: Path) -> None:
-    """The kubelet renews it; with a wrong one the routers' role is named."""
+    """The kubelet rotates it. If it is rejected, the error names the required role."""
     api.tokens["good"] = known()
     (tmp_path / "token").write_text("expired")
     with pytest.raises(ReviewUnavailable, match="system:auth-delegator"):
@@ -102,7 +102,7 @@ async def test_the_pods_own_token_may_change(api: KubernetesApi, tmp_path: Path)
 
 @pytest.mark.asyncio
 async def test_an_api_in_trouble_has_judged_nothing(api: KubernetesApi) -> None:
-    """So the same token is tried again."""
+    """The same token can therefore be retried."""
     api.tokens["good"] = known()
     api.refuse["POST"] = 1
     with pytest.raises(ReviewUnavailable, match="500: etcdserver: request timed out"):
@@ -114,7 +114,7 @@ async def test_an_api_in_trouble_has_judged_nothing(api: KubernetesApi) -> None:
 async def test_an_api_that_is_not_there_or_silent_is_named(
     api: KubernetesApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Within a bounded time."""
+    """The error arrives within a bounded time."""
     monkeypatch.setattr("conveyor_router.identity.token_review.TIMEOUT_S", 0.1)
     silent = socket.create_server(("127.0.0.1", 0))
     port = silent.getsockname()[1]
@@ -132,7 +132,7 @@ async def test_an_api_that_is_not_there_or_silent_is_named(
 async def test_outside_of_a_pod_it_says_what_is_missing(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """The variables of a pod, or its files."""
+    """The error names the missing variables or files."""
     monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
     with pytest.raises(ReviewUnavailable, match="KUBERNETES_SERVICE_HOST is not set"):
         await review("good")
@@ -147,7 +147,7 @@ async def test_outside_of_a_pod_it_says_what_is_missing(
 async def test_an_api_that_is_silent_holds_up_nothing_else(
     api: KubernetesApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """However many pods want to join meanwhile: routers have other work for threads."""
+    """However many pods are joining, the router's other threaded work continues."""
     monkeypatch.setattr("conveyor_router.identity.token_review.TIMEOUT_S", 60.0)
     with socket.create_server(("127.0.0.1", 0), backlog=128) as silent:
         monkeypatch.setenv("KUBERNETES_SERVICE_PORT", str(silent.getsockname()[1]))

@@ -1,4 +1,4 @@
-"""What a caller reaches of the agreed state: nothing of another namespace, whatever its id."""
+"""A caller cannot reach another namespace's resources, even by ID."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ pytestmark = pytest.mark.asyncio
 SECURITY = RouterSecuritySection()
 BOB = Principal(Role.OPERATOR, "bob", "shop")
 POD = Principal(Role.SIDECAR, "bank-1", "shop")
-"""Somebody with a token for one namespace who has joined under the name of another's sidecar."""
+"""A sidecar of one namespace that has joined under the name of another namespace's sidecar."""
 SINK = info_pb2.ServiceDescription(name="ledger", kind=info_pb2.KIND_SINK)
 
 
 @pytest.fixture
 def speak_as(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[Principal | None], None]]:
-    """Have all calls come from somebody."""
+    """Make all calls come from a given principal."""
 
     def speak(who: Principal | None) -> None:
         for module in (reach, identity_service):
@@ -49,7 +49,7 @@ def speak_as(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[Principal | 
 async def test_a_sidecar_of_another_namespace_is_out_of_reach(
     cluster: Any, speak_as: Any, who: Principal
 ) -> None:
-    """Nobody drains, removes or replaces it, or reads its table."""
+    """The caller cannot drain, remove or replace it, or read its table."""
     await cluster.register("bank-1", ("sink", "out"), namespace="bank")
     await cluster.register("shop-1", namespace="shop")
     speak_as(who)
@@ -84,7 +84,7 @@ async def test_a_sidecar_of_another_namespace_is_out_of_reach(
 async def test_what_does_not_exist_is_refused_in_the_same_words(
     cluster: Any, speak_as: Any
 ) -> None:
-    """But a sidecar that is new may come."""
+    """A new sidecar may still register."""
     speak_as(BOB)
     with pytest.raises(DeniedError, match="no access to sidecar 'nobody'"):
         await cluster.sidecars.drain_sidecar("nobody", "")
@@ -93,7 +93,7 @@ async def test_what_does_not_exist_is_refused_in_the_same_words(
 
 
 async def test_services_of_another_namespace_are_not_there(cluster: Any, speak_as: Any) -> None:
-    """They are not listed, not removed, and not replaced."""
+    """They cannot be listed, removed or replaced."""
     await cluster.registry.register("ledger-1", SINK, "h:1")
     speak_as(BOB)
     assert not await cluster.registry.list_services()
@@ -108,7 +108,7 @@ async def test_services_of_another_namespace_are_not_there(cluster: Any, speak_a
 
 
 async def test_a_status_names_nobody_of_another_namespace(cluster: Any, speak_as: Any) -> None:
-    """Neither its sidecars nor, as a hint, its pipelines."""
+    """Neither its sidecars nor, in a suggestion, its pipelines are revealed."""
     for name in ("bank", "shop"):
         await cluster.register(f"{name}-1", namespace=name)
         cluster.leader.plane.told_table(f"{name}-1", 1)
@@ -124,7 +124,7 @@ async def test_a_status_names_nobody_of_another_namespace(cluster: Any, speak_as
 async def test_who_is_revoked_takes_nobody_of_another_namespace_along(
     cluster: Any, speak_as: Any
 ) -> None:
-    """Certificates from elsewhere may last for years, and so does the revocation."""
+    """External certificates may last for years, and so does their revocation."""
     await cluster.register("bank-1", namespace="bank")
     speak_as(BOB)
     own: Any = SimpleNamespace(authority=None)
@@ -147,7 +147,7 @@ async def test_who_is_revoked_takes_nobody_of_another_namespace_along(
 async def test_who_was_revoked_joins_again_when_his_certificate_would_be_believed(
     cluster: Any, speak_as: Any, tmp_path: Path
 ) -> None:
-    """Until then no use of the token is counted."""
+    """Until then, attempts do not use up the token."""
     settings = RouterSettings(node_id=1, data_dir=tmp_path, listen_addr="10.0.0.1:50051")
     own = await own_identity(settings, LiveTokens(pods=False))
     plane = cluster.leader.plane
@@ -172,7 +172,7 @@ async def test_who_was_revoked_joins_again_when_his_certificate_would_be_believe
 
 
 async def test_routers_look_for_a_leader_as_themselves(tmp_path: Path) -> None:
-    """In the clear nobody would answer them."""
+    """The other routers would reject a plaintext call."""
     settings = RouterSettings(node_id=1, data_dir=tmp_path, listen_addr="10.0.0.1:50051")
     process = RouterProcess(settings, version="")
     assert process._raft_tls is None

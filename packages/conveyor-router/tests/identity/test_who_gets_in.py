@@ -1,6 +1,6 @@
-"""Both ports of a router that runs, over real TLS: who gets in, and with which code others do not.
+"""Which clients a router admits on its two ports over real TLS, and the codes for others.
 
-A handshake that fails is UNAVAILABLE for gRPC's clients, whatever the reason.
+gRPC clients see every failed handshake as UNAVAILABLE.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ async def status(channel: grpc.aio.Channel) -> Any:
 
 
 def self_signed() -> Issued:
-    """Return a certificate that its own key has signed."""
+    """Return a self-signed certificate."""
     key, name = new_key(), x509.Name([])
     now = datetime.now(UTC)
     certificate = (
@@ -75,7 +75,7 @@ def self_signed() -> Issued:
 
 
 async def test_strangers_and_odd_certificates_are_refused(secured: IssuingRouter) -> None:
-    """At the port for clients; `conveyor-raft/tests/transport/test_tls.py` has the other one."""
+    """Tests the client port. `conveyor-raft/tests/transport/test_tls.py` tests the other."""
     issuer = secured.issuer
     both = {"uris": [GOOD]}
     strangers: dict[str, Issued | None] = {
@@ -115,7 +115,7 @@ async def test_strangers_and_odd_certificates_are_refused(secured: IssuingRouter
 
 
 async def test_nobody_but_routers_calls_the_port_of_raft(secured: IssuingRouter) -> None:
-    """Neither sidecars nor people, by any method, also of those that are added later."""
+    """Sidecars and users are denied for every method, including future ones."""
 
     async def nothing() -> AsyncIterator[bytes]:
         yield b""
@@ -132,7 +132,7 @@ async def test_nobody_but_routers_calls_the_port_of_raft(secured: IssuingRouter)
 
 
 async def test_a_router_speaks_for_itself_alone(secured: IssuingRouter) -> None:
-    """Node 3's certificate is no way to speak as node 2."""
+    """Node 3's certificate cannot be used to act as node 2."""
     third = secured.issue(Principal(Role.ROUTER, "3"))
     async with secured.dial(third, secured.raft_address) as channel:
         stub = RaftStub(channel)
@@ -148,7 +148,7 @@ async def test_a_router_speaks_for_itself_alone(secured: IssuingRouter) -> None:
 
 
 async def watching(channel: grpc.aio.Channel) -> Any:
-    """Open a stream of events, and return it as soon as it stands."""
+    """Open an event stream, and return it once it is established."""
     stream = RouterAdminStub(channel).WatchEvents(admin_pb2.WatchEventsRequest())
     await stream.read()
     return stream
@@ -165,7 +165,7 @@ async def ended(stream: Any) -> grpc.StatusCode:
 
 
 async def test_a_connection_does_not_outlive_its_certificate(secured: IssuingRouter) -> None:
-    """What is open ends, and the next call on the same connection is refused."""
+    """Open streams end, and the next call on the same connection is rejected."""
     brief = secured.issue(ANN, valid_for=3)
     async with secured.dial(brief) as channel:
         stream = await watching(channel)
@@ -175,7 +175,7 @@ async def test_a_connection_does_not_outlive_its_certificate(secured: IssuingRou
 
 
 async def test_who_is_revoked_is_out_within_seconds(secured: IssuingRouter) -> None:
-    """By anybody who may say so; his streams end, and so does his next call."""
+    """The identity's streams end, and its next call is rejected."""
     bob = secured.issue(Principal(Role.OPERATOR, "bob"))
     async with secured.dial(bob) as channel, secured.dial(secured.issue(ANN)) as deciding:
         stream = await watching(channel)
@@ -213,13 +213,13 @@ CALL = b"".join(
         _frame(0, 1, 1, bytes(5)),
     )
 )
-"""`ClusterStatus` as HTTP/2, for clients that gRPC's library cannot be."""
+"""A raw HTTP/2 `ClusterStatus` call, for clients that the gRPC library cannot emulate."""
 
 
 def answer_to(
     secured: IssuingRouter, folder: Path, version: ssl.TLSVersion, *, alpn: bool = True
 ) -> bytes:
-    """Return what a client of one version of TLS hears; nothing if it is hung up on."""
+    """Return what a client with one TLS version receives, or nothing if it is disconnected."""
     issued = secured.issue(ANN)
     (folder / "pair.pem").write_bytes(issued.certificate + issued.key)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -244,7 +244,7 @@ def answer_to(
 
 @pytest.mark.filterwarnings("ignore:ssl.TLSVersion.TLSv1_1 is deprecated")
 async def test_only_tls_1_3_is_spoken(secured: IssuingRouter, tmp_path: Path) -> None:
-    """The library would take 1.2, so that is refused by the router itself, with a code."""
+    """The library would accept 1.2, so the router rejects it with a status code."""
     newest = await asyncio.to_thread(answer_to, secured, tmp_path, ssl.TLSVersion.TLSv1_3)
     assert b"grpc-status\x010" in newest
     older = await asyncio.to_thread(answer_to, secured, tmp_path, ssl.TLSVersion.TLSv1_2)
@@ -257,7 +257,7 @@ async def test_only_tls_1_3_is_spoken(secured: IssuingRouter, tmp_path: Path) ->
 
 
 async def test_nobody_is_led_from_http_1_to_plain_http_2(secured: IssuingRouter) -> None:
-    """Neither by an upgrade nor by knowing beforehand that HTTP/2 is spoken."""
+    """Neither an upgrade nor prior knowledge yields plaintext HTTP/2."""
     host, _, port = secured.address.rpartition(":")
     upgrade = (
         b"GET / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\n"
@@ -279,7 +279,7 @@ async def test_nobody_is_led_from_http_1_to_plain_http_2(secured: IssuingRouter)
 async def test_only_readers_see_what_there_is_and_nothing_is_for_debugging(
     secured: IssuingRouter,
 ) -> None:
-    """Reflection names what `access` knows; there is no channelz, and nothing of it at Raft's."""
+    """Reflection lists what `access` knows. There is no channelz, and the Raft port has neither."""
     listing = reflection_pb2.ServerReflectionRequest(list_services="")
 
     async def services(issued: Issued, address: str = "") -> tuple[grpc.StatusCode, set[str]]:

@@ -1,4 +1,4 @@
-"""Applying documents: all or nothing, idempotent, with everything said that is wrong."""
+"""Applying documents is atomic and idempotent, and reports all problems."""
 
 import base64
 import json
@@ -26,7 +26,7 @@ def outcomes(response: wire.ApplyResponse) -> list[int]:
 
 @pytest.mark.asyncio
 async def test_applying_twice_changes_nothing(cluster: Any) -> None:
-    """The second time everything is unchanged and no entry is written."""
+    """The second apply reports everything as unchanged and writes no entry."""
     documents = [cluster.transform("mid", config={"a": "1"}), cluster.pipeline()]
     first = await cluster.admin.apply(documents)
     assert first.applied
@@ -39,7 +39,7 @@ async def test_applying_twice_changes_nothing(cluster: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_a_changed_document_raises_its_version(cluster: Any) -> None:
-    """The pipeline counts its changes."""
+    """The pipeline's version counts its changes."""
     await cluster.admin.apply([cluster.pipeline()])
     changed = cluster.pipeline(source="in", steps=["mid", "more"], sink="out")
     response = await cluster.admin.apply([changed])
@@ -52,7 +52,7 @@ async def test_a_changed_document_raises_its_version(cluster: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_an_unknown_service_makes_it_wait_and_names_the_nearest(cluster: Any) -> None:
-    """The pipeline is taken, Pending, with a warning that an operator can act on."""
+    """The pipeline is accepted as Pending, with an actionable warning."""
     await cluster.register("a", ("source", "in"), ("sink", "out"), ("transform", "enrich"))
     pipeline = cluster.pipeline(source="in", steps=["enrch"], sink="out")
     response = await cluster.admin.apply([pipeline])
@@ -70,7 +70,7 @@ async def test_an_unknown_service_makes_it_wait_and_names_the_nearest(cluster: A
 
 @pytest.mark.asyncio
 async def test_one_bad_document_stops_all(cluster: Any) -> None:
-    """A valid document beside a refused one is skipped, and nothing is recorded."""
+    """A valid document next to a rejected one is skipped, and nothing is stored."""
     cycle = cluster.pipeline(
         "bad",
         stages=[
@@ -96,7 +96,7 @@ async def test_one_bad_document_stops_all(cluster: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_a_malformed_document_is_refused_with_its_place(cluster: Any) -> None:
-    """Unknown keys name the nearest known one; text that is no document says so."""
+    """Unknown keys get a suggestion, and unparsable text gets its own error."""
     misspelt = cluster.pipeline(source="in", steps=["mid"], sink="out", enable=True)
     response = await cluster.admin.apply([misspelt, b"{not json"])
     assert outcomes(response) == [REFUSED, REFUSED]
@@ -107,7 +107,7 @@ async def test_a_malformed_document_is_refused_with_its_place(cluster: Any) -> N
 
 @pytest.mark.asyncio
 async def test_the_same_document_twice_is_a_mistake(cluster: Any) -> None:
-    """Which of the two should count is not guessed."""
+    """The router does not guess which one should apply."""
     response = await cluster.admin.apply([cluster.pipeline(), cluster.pipeline()])
     assert not response.applied
     assert REFUSED in outcomes(response)
@@ -115,7 +115,7 @@ async def test_the_same_document_twice_is_a_mistake(cluster: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_a_dry_run_says_what_would_happen_and_does_nothing(cluster: Any) -> None:
-    """Outcomes are those of the real thing."""
+    """The outcomes match those of a real apply."""
     response = await cluster.admin.apply([cluster.pipeline()], dry_run=True)
     assert not response.applied
     assert outcomes(response) == [CREATED]
@@ -124,7 +124,7 @@ async def test_a_dry_run_says_what_would_happen_and_does_nothing(cluster: Any) -
 
 @pytest.mark.asyncio
 async def test_somebody_elses_apply_is_noticed(cluster: Any) -> None:
-    """An apply in between is a conflict; a sidecar that registers is not."""
+    """An intervening apply is a conflict, but a sidecar registration is not."""
     first = await cluster.admin.apply([cluster.pipeline()])
     await cluster.register("a", ("source", "in"))
     await cluster.admin.apply([cluster.transform("mid")], expected_revision=first.revision)
@@ -134,13 +134,13 @@ async def test_somebody_elses_apply_is_noticed(cluster: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_an_empty_request_is_invalid(cluster: Any) -> None:
-    """Nothing to apply is a mistake of the caller."""
+    """An empty request is the caller's mistake."""
     with pytest.raises(errors.InvalidRequestError, match="0 documents"):
         await cluster.admin.apply([])
 
 
 def large_pipeline(cluster: Any, name: str) -> bytes:
-    """A pipeline with 200 KB of configuration that hardly compresses."""
+    """Return a pipeline with 200 KB of incompressible configuration."""
     chance = random.Random(name)
     config = {"key": base64.b64encode(chance.randbytes(36_000)).decode()}
     steps = [{"id": f"s{n}", "transform": "mid", "config": config} for n in range(4)]
@@ -150,7 +150,7 @@ def large_pipeline(cluster: Any, name: str) -> bytes:
 
 @pytest.mark.asyncio
 async def test_what_is_larger_than_a_log_entry_takes_effect_together(cluster: Any) -> None:
-    """Also beside what a router left behind that died in the middle of another apply."""
+    """This also holds next to the leftovers of an apply whose router died."""
     left = RouterCommand.Batch(
         commands=tuple(
             RouterCommand.CreatePipeline(
@@ -178,7 +178,7 @@ async def test_what_is_larger_than_a_log_entry_takes_effect_together(cluster: An
 
 @pytest.mark.asyncio
 async def test_a_thousand_small_pipelines_are_one_apply(cluster: Any) -> None:
-    """And one more is told how many there may be."""
+    """One more is rejected with the limit."""
     documents = [cluster.pipeline(f"p{number}") for number in range(1_001)]
     with pytest.raises(errors.InvalidRequestError, match=r"1,001 documents .* at most 1,000"):
         await cluster.admin.apply(documents)
@@ -189,7 +189,7 @@ async def test_a_thousand_small_pipelines_are_one_apply(cluster: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_what_was_there_is_told_with_an_update(cluster: Any) -> None:
-    """So that a tool can show what changes, without asking before."""
+    """A tool can then show a diff without a separate request."""
     documents = [cluster.transform("mid", config={"a": "1"}), cluster.pipeline()]
     assert [one.before for one in (await cluster.admin.apply(documents)).documents] == [b"", b""]
     changed = [
@@ -203,7 +203,7 @@ async def test_what_was_there_is_told_with_an_update(cluster: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_delete_of_a_document_warns_its_users(cluster: Any) -> None:
-    """The pipeline that refers to it is named."""
+    """The warning names the pipeline that refers to it."""
     await cluster.admin.apply([cluster.transform("mid"), cluster.pipeline()])
     dry = await cluster.admin.delete("Transform", "mid", dry_run=True)
     assert (dry.existed, dry.deleted) == (True, False)
@@ -214,7 +214,7 @@ async def test_delete_of_a_document_warns_its_users(cluster: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_a_deleted_pipeline_ends_and_is_gone(cluster: Any) -> None:
-    """While it is being deleted it cannot be applied; afterwards it can."""
+    """It cannot be applied again until the deletion has finished."""
     await cluster.run_flights()
     assert (await cluster.admin.delete("Pipeline", "flights")).deleted
     response = await cluster.admin.apply([cluster.pipeline()])
@@ -224,14 +224,14 @@ async def test_a_deleted_pipeline_ends_and_is_gone(cluster: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_deleting_an_unknown_kind_names_the_nearest(cluster: Any) -> None:
-    """Registered things are not deleted by an operator's word."""
+    """Registered resources cannot be deleted with `Delete`."""
     with pytest.raises(errors.InvalidRequestError, match="Pipeline"):
         await cluster.admin.delete("pipline", "flights")
 
 
 @pytest.mark.asyncio
 async def test_a_forecast_tells_what_runs_and_changes_nothing(cluster: Any) -> None:
-    """It comes with a dry run, if it is asked for and nothing is refused."""
+    """A dry run includes a forecast if it is requested and nothing is rejected."""
     await cluster.register("a", ("source", "in"), ("transform", "mid"), ("sink", "out"))
     revision = (await cluster.leader.state()).revision
     documents = [cluster.pipeline()]
@@ -250,7 +250,7 @@ async def test_a_forecast_tells_what_runs_and_changes_nothing(cluster: Any) -> N
 async def test_what_a_forecast_has_no_room_for_is_counted(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The numbers of instances stay right."""
+    """The instance counts stay correct."""
     monkeypatch.setattr("conveyor_router.operators.forecast.NAMES_MAX", 2)
     await cluster.register("a", ("source", "in"), ("transform", "mid"), ("sink", "out"))
     response = await cluster.admin.apply([cluster.pipeline()], dry_run=True, forecast=True)
@@ -263,7 +263,7 @@ async def test_what_a_forecast_has_no_room_for_is_counted(
 async def test_stages_change_under_records_only_for_who_sets_a_stopped_pipeline_back(
     cluster: Any,
 ) -> None:
-    """While it runs, the word that nothing is under way counts for a dry run alone."""
+    """While the pipeline runs, `nothing_under_way` is honored only for a dry run."""
     await cluster.run_flights()
     for enabled in (True, False):
         other = cluster.pipeline(delivery="exactly-once", source="in", sink="out", enabled=enabled)

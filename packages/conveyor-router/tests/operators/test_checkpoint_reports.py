@@ -1,4 +1,4 @@
-"""What the leader is told of checkpoints."""
+"""Checkpoint reports on the leader."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ from conveyor_router.operators.checkpoint_reports import PLACES_MAX, TEXT_MAX
 
 @pytest.mark.asyncio
 async def test_reports_are_in_the_status_and_not_in_the_log(cluster: Any) -> None:
-    """A failure leaves the last checkpoint known; a place that never had one is not kept."""
+    """A failure keeps the last checkpoint, and a location that never had one is dropped."""
     await cluster.run_flights()
     revision = (await cluster.leader.state()).revision
 

@@ -1,4 +1,4 @@
-"""A namespace has what its quota leaves it, and hears who may change that."""
+"""Namespace quotas are enforced, and errors say who may change them."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ async def refusal_of(cluster: Any, *documents: bytes, dry_run: bool = False) -> 
 
 
 async def test_pipelines_above_the_quota_are_refused_and_those_there_stay(cluster: Any) -> None:
-    """A dry run says the same; a quota of the same request holds already."""
+    """A dry run gives the same result, and a quota in the same request already applies."""
     first, second = cluster.pipeline("a"), cluster.pipeline("b")
     said = await refusal_of(cluster, first, second, quota(pipelines=1))
     assert (
@@ -54,7 +54,7 @@ async def test_documents_are_weighed(cluster: Any) -> None:
 async def test_sidecars_and_services_that_come_together_are_counted_one_by_one(
     cluster: Any,
 ) -> None:
-    """Whoever is there may register again, and other namespaces notice nothing."""
+    """Registered sidecars may register again, and other namespaces are unaffected."""
     await cluster.admin.apply([quota("shop", sidecars=3, services=2), quota("bank")])
     came = await asyncio.gather(
         *(cluster.register(f"shop-{number}", namespace="shop") for number in range(6)),
@@ -73,7 +73,7 @@ async def test_sidecars_and_services_that_come_together_are_counted_one_by_one(
     (left_out,) = (await cluster.register(there[1], ("sink", "c"), namespace="shop")).conflicts
     assert "services in the namespace shop: 2 of at most 2" in left_out.reason
     begun_again = {"boot": "boot-2", "namespace": "shop"}
-    services = [("sink", name) for name in "acd"]  # the second in the place of `b`
+    services = [("sink", name) for name in "acd"]  # The second one replaces `b`.
     (left_out,) = (await cluster.register(there[0], *services, **begun_again)).conflicts
     assert left_out.service_id == f"{there[0]}-d"
     state = await cluster.leader.state()

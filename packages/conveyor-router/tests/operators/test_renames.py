@@ -271,7 +271,7 @@ async def test_earlier_releases_never_run_a_renamed_stage(flights):
     accepted(await flights.apply("in mid b=count out"))
     assert level_of(update, await flights.state()) == 3
     head = head_message((await flights.state()).pipelines[FLIGHTS], (), (), {})
-    assert b"renamedFrom" in head.manifest  # which sidecars of earlier releases reject
+    assert b"renamedFrom" in head.manifest  # Sidecars of earlier releases reject this key.
     assert (head.storage_ids, head.databases) == ({"b": "count"}, {})
     with pytest.raises(errors.RefusedError, match="upgrade conveyor-cli"):
         await flights.cluster.channel.call(

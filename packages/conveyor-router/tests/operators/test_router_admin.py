@@ -1,4 +1,4 @@
-"""What operators see."""
+"""The read operations of `RouterAdmin`."""
 
 import asyncio
 from typing import Any
@@ -13,7 +13,7 @@ from conveyor_grpc.wire import sidecar_pb2
 
 @pytest.mark.asyncio
 async def test_listing_and_getting(cluster: Any) -> None:
-    """Documents, services and sidecars are resources of one form."""
+    """Documents, services and sidecars share one resource format."""
     await cluster.run_flights()
     services = (await cluster.admin.list("Service")).resources
     assert [one.name for one in services] == ["a-in", "a-mid", "b-out"]
@@ -27,7 +27,7 @@ async def test_listing_and_getting(cluster: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_what_is_not_there_names_the_nearest(cluster: Any) -> None:
-    """Kinds and names alike."""
+    """Both kinds and names get suggestions."""
     await cluster.admin.apply([cluster.pipeline()])
     with pytest.raises(errors.NotFoundError, match="did you mean 'flights'"):
         await cluster.admin.get("Pipeline", "fligths")
@@ -39,7 +39,7 @@ async def test_what_is_not_there_names_the_nearest(cluster: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_a_pipelines_status_shows_who_runs_what_and_how_far(cluster: Any) -> None:
-    """Stages in order, their instances and counters, positions of all partitions."""
+    """The status has the stages in order, their instances and counters, and all positions."""
     await cluster.run_flights()
     counters = sidecar_pb2.StageCounters(
         pipeline="default/flights", stage="mid", records_in=10, filtered=3
@@ -62,7 +62,7 @@ async def test_a_pipelines_status_shows_who_runs_what_and_how_far(cluster: Any) 
 
 @pytest.mark.asyncio
 async def test_many_statuses_come_in_pages(cluster: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each pipeline once, in order, with the status that it has by itself."""
+    """Each pipeline appears once, in order, with the same status as on its own."""
     await cluster.run_flights()
     names = [f"p{number}" for number in range(5)]
     await cluster.admin.apply([cluster.pipeline(name) for name in names])
@@ -79,7 +79,7 @@ async def test_many_statuses_come_in_pages(cluster: Any, monkeypatch: pytest.Mon
 
 @pytest.mark.asyncio
 async def test_statuses_come_without_their_problems_if_nobody_shows_them(cluster: Any) -> None:
-    """To look for them is a good part of the work."""
+    """Finding the problems is a large part of the work."""
     spec = {"source": "nowhere", "sink": "nobody"}
     await cluster.admin.apply([cluster.pipeline("waits", **spec)])
     (full,) = await cluster.admin.list_pipelines()
@@ -91,7 +91,7 @@ async def test_statuses_come_without_their_problems_if_nobody_shows_them(cluster
 
 @pytest.mark.asyncio
 async def test_statuses_of_many_leave_out_who_runs_them_if_nobody_shows_it(cluster: Any) -> None:
-    """With as many pipelines as are shown in full nothing is left out."""
+    """Nothing is omitted at exactly `in_full_max` pipelines."""
     await cluster.run_flights()
     (full,) = await cluster.admin.list_pipelines(in_full_max=1)
     assert full.status.stages[0].instances
@@ -108,7 +108,7 @@ async def test_statuses_of_many_leave_out_who_runs_them_if_nobody_shows_it(clust
 
 @pytest.mark.asyncio
 async def test_each_router_tells_its_own_view(three: Any) -> None:
-    """Status needs no leader, and agrees about who leads."""
+    """The status needs no leader, and all routers name the same one."""
     await three.register("a", ("source", "in"))
     views = [await three.admin.cluster_status(endpoint=router.address) for router in three.routers]
     assert {view.node_id for view in views} == {1, 2, 3}
@@ -122,7 +122,7 @@ async def test_each_router_tells_its_own_view(three: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_a_client_that_knows_a_follower_reaches_the_leader(three: Any) -> None:
-    """The redirection carries the leader's client address, and all members are learned."""
+    """The redirect has the leader's client address, and the client learns all members."""
     await three.admin.apply([three.pipeline()])
     assert three.channel.leader == three.leader.address
     assert set(three.channel.endpoints) == {router.address for router in three.routers}
@@ -130,7 +130,7 @@ async def test_a_client_that_knows_a_follower_reaches_the_leader(three: Any) -> 
 
 @pytest.mark.asyncio
 async def test_a_leader_that_has_not_caught_up_does_not_answer(cluster: Any) -> None:
-    """Until it has applied what earlier leaders agreed on, acknowledged facts may be missing."""
+    """Until it has applied earlier leaders' entries, acknowledged changes may be missing."""
     cluster.leader.plane.end_leading()
     impatient = RouterAdminClient(cluster.channel, timeout_s=1.0)
     with pytest.raises(errors.NotReadyError):
@@ -141,7 +141,7 @@ async def test_a_leader_that_has_not_caught_up_does_not_answer(cluster: Any) -> 
 
 @pytest.mark.asyncio
 async def test_events_come_in_the_order_of_the_log(cluster: Any) -> None:
-    """A watcher begins with a bookmark and then sees each change of what it asked for."""
+    """A watch starts with a bookmark, followed by each matching change."""
     events = cluster.admin.watch_events(kind="Pipeline")
     first = await anext(events)
     assert first.type == wire.EVENT_TYPE_BOOKMARK
@@ -164,7 +164,7 @@ async def test_events_come_in_the_order_of_the_log(cluster: Any) -> None:
 async def test_a_watcher_that_fell_behind_is_told(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What is no longer kept is not silently left out."""
+    """Lost events cause an error instead of a silent gap."""
     monkeypatch.setattr("conveyor_raft.router.history.HISTORY_MAX", 1)
     events = cluster.admin.watch_events()
     await anext(events)

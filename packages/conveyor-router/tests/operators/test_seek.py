@@ -1,4 +1,4 @@
-"""Where sources read on, by an operator's word."""
+"""Seeking moves the positions of sources."""
 
 from typing import Any
 
@@ -14,7 +14,7 @@ FLIGHTS = "default/flights"
 
 @pytest_asyncio.fixture
 async def read(cluster: Any) -> Any:
-    """The cluster, its source `in` having read 10 records of partition `p0`."""
+    """A cluster whose source `in` has read 10 records of partition `p0`."""
     await cluster.run_flights()
     term = (await cluster.leader.state()).partitions[FLIGHTS, "in", "p0"].term
     where = {"pipeline": FLIGHTS, "stage": "in", "partition": "p0"}
@@ -30,7 +30,7 @@ async def positions(cluster: Any) -> dict[str, tuple[int, bytes]]:
 
 @pytest.mark.asyncio
 async def test_all_partitions_are_read_from_the_beginning(read: Any) -> None:
-    """A dry run says where they stand and leaves them there."""
+    """A dry run reports the positions without changing them."""
     for dry_run, left in ((True, {"p0": (10, b"ten")}), (False, {})):
         answer = await read.admin.seek("flights", dry_run=dry_run)
         assert [(one.partition, one.position) for one in answer.before] == [
@@ -42,14 +42,14 @@ async def test_all_partitions_are_read_from_the_beginning(read: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_one_partition_is_read_from_a_position(read: Any) -> None:
-    """The source's own, with the number of records as it was."""
+    """The position is in the source's format, and the record count is unchanged."""
     await read.admin.seek("flights", partitions=["p0"], position=b"seven")
     assert await positions(read) == {"p0": (10, b"seven")}
 
 
 @pytest.mark.asyncio
 async def test_stages_behind_a_source_hear_at_once_that_more_comes(cluster: Any) -> None:
-    """Also those that were asked for what is left, and whose answer is not committed."""
+    """This includes stages whose end-of-input output is not committed yet."""
     source, mid = cluster.local("a", "source", "in"), cluster.local("a", "transform", "mid")
     source.description.bounded = mid.description.bounded = True
     await cluster.sidecars.register_sidecar(
@@ -78,7 +78,7 @@ async def test_stages_behind_a_source_hear_at_once_that_more_comes(cluster: Any)
 
 @pytest.mark.asyncio
 async def test_an_offset_is_for_sources_that_promise_stable_ones(cluster: Any) -> None:
-    """It is the position and the number of records at the same time."""
+    """The offset serves as both the position and the record count."""
     source = cluster.local("a", "source", "in")
     source.description.stable_offsets = True
     mid = cluster.local("a", "transform", "mid")
@@ -117,7 +117,7 @@ async def test_an_offset_is_for_sources_that_promise_stable_ones(cluster: Any) -
 async def test_what_cannot_be_meant_is_refused(
     read: Any, name: str, given: dict[str, Any], error: type[Exception], text: str
 ) -> None:
-    """And changes nothing."""
+    """A rejected seek changes nothing."""
     with pytest.raises(error, match=text):
         await read.admin.seek(name, **given)
     assert await positions(read) == {"p0": (10, b"ten")}

@@ -1,4 +1,4 @@
-"""Positions of sources."""
+"""Committing and reading source positions."""
 
 import asyncio
 from typing import Any
@@ -28,7 +28,7 @@ async def terms(cluster: Any) -> dict[str, int]:
 
 @pytest.mark.asyncio
 async def test_each_item_has_its_answer(cluster: Any) -> None:
-    """An old owner is fenced without harm to the others of the same request."""
+    """A former owner is fenced without affecting the other commits in the request."""
     term = await terms(cluster)
     answer = await cluster.checkpoints.commit_positions(
         "a",
@@ -53,7 +53,7 @@ async def test_each_item_has_its_answer(cluster: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_commits_may_be_repeated_and_come_late(cluster: Any) -> None:
-    """Positions only move on."""
+    """Positions never move backwards."""
     term = await terms(cluster)
     for ordinal in (10, 10, 7):
         answer = await cluster.checkpoints.commit_positions(
@@ -66,7 +66,7 @@ async def test_commits_may_be_repeated_and_come_late(cluster: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_finished_partitions_complete_the_pipeline(cluster: Any) -> None:
-    """When all partitions of all bounded sources have ended."""
+    """The pipeline completes once all partitions of all bounded sources have finished."""
     term = await terms(cluster)
     ends = [commit(name, term[name], 3, position=b"end", finished=True) for name in ("p0", "p1")]
     await cluster.checkpoints.commit_positions("a", ends)
@@ -78,7 +78,7 @@ async def test_finished_partitions_complete_the_pipeline(cluster: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_a_position_has_a_bound(cluster: Any) -> None:
-    """An opaque position of more than 1 KiB is refused."""
+    """A position of more than 1 KiB is rejected."""
     term = await terms(cluster)
     with pytest.raises(errors.InvalidRequestError, match="position"):
         await cluster.checkpoints.commit_positions(
@@ -88,14 +88,14 @@ async def test_a_position_has_a_bound(cluster: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_an_empty_commit_is_answered(cluster: Any) -> None:
-    """Nothing to record is no error, and no entry."""
+    """An empty commit succeeds and writes no entry."""
     answer = await cluster.checkpoints.commit_positions("a", [])
     assert not answer.results
 
 
 @pytest.mark.asyncio
 async def test_positions_of_nothing_are_not_found(cluster: Any) -> None:
-    """A misspelt pipeline is not an empty one."""
+    """A misspelled pipeline is an error, not an empty result."""
     with pytest.raises(errors.NotFoundError, match="namespace/name"):
         await cluster.checkpoints.get_positions("flights")
 
@@ -103,7 +103,7 @@ async def test_positions_of_nothing_are_not_found(cluster: Any) -> None:
 @pytest.mark.asyncio
 @pytest.mark.timeout(30)
 async def test_commits_keep_no_watcher_busy(cluster: Any) -> None:
-    """Positions are no events: who watches sleeps on, and the router answers."""
+    """Position commits produce no events, so watchers stay idle."""
     term = await terms(cluster)
     events = cluster.admin.watch_events(kind="Pipeline")
     await anext(events)

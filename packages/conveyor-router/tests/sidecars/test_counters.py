@@ -1,4 +1,4 @@
-"""What heartbeats say of stages, in the leader's memory."""
+"""The stage counters that the leader collects from heartbeats."""
 
 from typing import Any
 
@@ -15,7 +15,7 @@ def beat(sidecar: str, boot: str, **counts: Any) -> SidecarHeartbeatRequest:
 
 
 def test_totals_add_sidecars_and_replace_repeated_reports() -> None:
-    """Counters are cumulative, so the newest report of a boot stands for all earlier ones."""
+    """Counters are cumulative, so a boot's newest report replaces the earlier ones."""
     book = CountersBook()
     book.take(beat("a", "1", records_in=10, open_records=3), 0)
     book.take(beat("a", "1", records_in=25, open_records=2), 0)
@@ -25,7 +25,7 @@ def test_totals_add_sidecars_and_replace_repeated_reports() -> None:
 
 
 def test_the_error_of_the_sidecar_in_trouble_is_told() -> None:
-    """Others may remember one that they have overcome."""
+    """Other sidecars may still report errors that they have recovered from."""
     book = CountersBook()
     book.take(beat("a", "1", last_error="connection refused"), 0)
     book.take(beat("b", "1", last_error="no such table", put_off=3), 0)
@@ -35,7 +35,7 @@ def test_the_error_of_the_sidecar_in_trouble_is_told() -> None:
 
 
 def test_a_new_boot_keeps_what_was_counted_and_drops_what_was_open() -> None:
-    """Totals never fall while a router leads; what a dead process held is not open any more."""
+    """Totals never decrease under one leader, and a dead process has nothing in flight."""
     book = CountersBook()
     book.take(beat("a", "1", records_in=25, open_records=2), 0)
     book.take(beat("a", "2", records_in=4, open_records=1), 0)
@@ -47,7 +47,7 @@ def test_a_new_boot_keeps_what_was_counted_and_drops_what_was_open() -> None:
 
 
 def test_a_sidecar_that_is_gone_leaves_its_counts() -> None:
-    """Expired sidecars are folded, deleted pipelines forgotten."""
+    """Expired sidecars are folded into the totals, and deleted pipelines are dropped."""
     book = CountersBook()
     book.take(beat("a", "1", records_in=25), 0)
     book.keep_only([], ["default/p"])
@@ -58,7 +58,7 @@ def test_a_sidecar_that_is_gone_leaves_its_counts() -> None:
 
 
 def test_it_is_known_since_when_everything_is_counted() -> None:
-    """A sidecar that took its leave has said all; one that was killed has not."""
+    """A graceful shutdown leaves no gap in the counts, but a killed sidecar does."""
     book = CountersBook()
     book.restart(1_000)
     assert book.counted_since("default/p", 2_000) == (2_000, True)
@@ -78,7 +78,7 @@ def test_it_is_known_since_when_everything_is_counted() -> None:
 
 
 def test_a_pipeline_made_anew_counts_from_zero() -> None:
-    """Also what living sidecars had counted for the one that had its name."""
+    """Counts that live sidecars have for the earlier pipeline are discarded too."""
     book = CountersBook()
     book.take(beat("a", "1", records_in=25), 0)
     book.take(beat("a", "2", records_in=5), 0)
@@ -89,7 +89,7 @@ def test_a_pipeline_made_anew_counts_from_zero() -> None:
 
 
 def test_what_is_open_is_told_by_pipeline() -> None:
-    """A sidecar that is loaded and names no stage counts as holding records of every pipeline."""
+    """A sidecar with load but no stage is assumed to hold records of every pipeline."""
     book = CountersBook()
     book.take(beat("a", "1", open_records=3), 0)
     report = book.report("a")
@@ -102,7 +102,7 @@ def test_what_is_open_is_told_by_pipeline() -> None:
 
 
 def test_a_new_leader_begins_at_zero_and_says_since_when() -> None:
-    """Counters belong to a leader's time."""
+    """Counters cover one leadership."""
     book = CountersBook()
     book.take(beat("a", "1", records_in=25), 0)
     book.restart(1_000)
@@ -121,7 +121,7 @@ def test_reports_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_rates_are_taken_between_heartbeats_of_one_boot() -> None:
-    """Heartbeats in quick succession, a first report and a long silence do not distort them."""
+    """Rapid heartbeats, a first report and a long gap do not distort the rates."""
     book = CountersBook()
     book.take(beat("a", "1", records_in=1_000_000), 10_000)
     assert book.rate("default/p", "s", 10_000) is None
@@ -138,7 +138,7 @@ def test_rates_are_taken_between_heartbeats_of_one_boot() -> None:
 
 
 def watermarks(*said: tuple[int | None, int]) -> StageWatermark:
-    """What a stage comes to when each sidecar says one of these: seconds and status."""
+    """Return a stage's combined watermark for the given (seconds, status) reports."""
     book = CountersBook()
     for number, (seconds, status) in enumerate(said):
         heartbeat = beat(f"s{number}", "1")
@@ -152,7 +152,7 @@ def watermarks(*said: tuple[int | None, int]) -> StageWatermark:
 
 
 def test_a_stage_is_as_far_as_the_last_sidecar_that_is_waited_for() -> None:
-    """Idle and finished ones are left out, unless there are no others."""
+    """Idle and finished sidecars are ignored, unless there are no others."""
     active, idle, finished = 1, 2, 3
     found = watermarks((50, active), (40, active), (10, idle), (20, finished))
     assert (found.event_time.seconds, found.holder, found.status) == (40, "p1", active)

@@ -1,4 +1,4 @@
-"""The history of the ledger: what was balanced, what was not, and what nobody can say."""
+"""The audit history: balanced, unbalanced and unverified spans."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def book_since(since_ms: int) -> AuditBook:
 
 
 def test_a_quiet_time_is_one_row() -> None:
-    """Cumulative sums become what passed between two heartbeats, and neighbours grow together."""
+    """Cumulative sums become per-heartbeat spans, and adjacent spans are merged."""
     book = book_since(0)
     for number in range(1, 101):
         at_ms = 5_000 * number
@@ -49,7 +49,7 @@ def test_a_quiet_time_is_one_row() -> None:
 
 
 def test_an_imbalance_names_its_edge_and_interval() -> None:
-    """It is said once, in the interval in which it was found, with counts and direction."""
+    """It is reported once, in the interval where it was found, with counts and direction."""
     book = book_since(0)
     book.take(beat(sent=10, confirmed=10), 5_000, 0)
     wrong = {"disagreements": 1, "missing": 1, "problem": "1 record less"}
@@ -70,7 +70,7 @@ def test_an_imbalance_names_its_edge_and_interval() -> None:
 
 
 def test_a_time_is_judged_when_nothing_of_it_is_under_way() -> None:
-    """What waits for its confirmation is neither balanced nor, for a while, doubted."""
+    """Unconfirmed records are not balanced and, for a while, not unverified either."""
     book = book_since(0)
     book.take(beat(sent=10, confirmed=10), 5_000, 0)
     book.take(beat(sent=30, confirmed=10, unconfirmed_ms=5_000), 10_000, 0)
@@ -84,7 +84,7 @@ def test_a_time_is_judged_when_nothing_of_it_is_under_way() -> None:
 
 
 def test_what_nobody_counted_is_unverified() -> None:
-    """A sidecar that died, is silent, or whose consumers gave no account: never balanced."""
+    """Covers a dead sidecar, a silent one, and consumers that sent no account."""
     book = book_since(0)
     book.take(beat(sent=10, confirmed=10), 5_000, 0)
     assert told(book, 5_000 + LEASE_MS)[-1].verdict is SpanVerdict.BALANCED
@@ -99,7 +99,7 @@ def test_what_nobody_counted_is_unverified() -> None:
 
 
 def test_a_sidecar_that_leaves_in_order_leaves_nothing_open() -> None:
-    """Nor does one that has stopped sending; one that just vanishes leaves a gap."""
+    """Neither does a sidecar that stopped sending, but one that vanishes leaves a gap."""
     book = book_since(0)
     book.take(beat("a", sent=10, confirmed=10, lanes=0), 5_000, 0)
     book.take(beat("b", sent=10, confirmed=10), 5_000, 0)
@@ -119,7 +119,7 @@ def test_a_sidecar_that_leaves_in_order_leaves_nothing_open() -> None:
 
 
 def test_a_new_leader_takes_up_and_forgets_no_imbalance() -> None:
-    """What was counted before it led is no part of its history; what was found wrong is."""
+    """Earlier counts are excluded from its history, but earlier imbalances are shown."""
     book = book_since(100_000)
     before = {"disagreements": 2, "surplus": 1, "problem": "one too many"}
     found = book.take(beat(sent=1_000, confirmed=990, **before), 105_000, 50_000)
@@ -131,7 +131,7 @@ def test_a_new_leader_takes_up_and_forgets_no_imbalance() -> None:
 
 
 def test_the_history_is_bounded() -> None:
-    """An edge that is never twice the same costs no more than any other."""
+    """An edge whose verdict keeps changing uses no more memory than others."""
     book = book_since(0)
     for number in range(1, 2 * SPANS_MAX):
         wrong = {"disagreements": number, "problem": f"case {number}"}
@@ -141,7 +141,7 @@ def test_the_history_is_bounded() -> None:
 
 @pytest.mark.asyncio
 async def test_operators_see_the_history_and_the_imbalance(cluster: Any) -> None:
-    """By `Audit`, in the pipeline's status, and as the reason of its phase: an event for all."""
+    """It appears in `Audit`, in the status, and as the phase's reason, which emits an event."""
     await cluster.run_flights()
     account = EdgeAccount(pipeline="default/flights", edge="in->mid", sent=5, confirmed=5, lanes=1)
     heartbeat = SidecarHeartbeatRequest(sidecar_id="a", boot_id="boot-1", edges=[account])

@@ -1,4 +1,4 @@
-"""Registrations that come together share log entries, and each has its own outcome."""
+"""Concurrent registrations share log entries, and each has its own outcome."""
 
 import asyncio
 from typing import Any
@@ -25,7 +25,7 @@ def request(cluster: Any, number: int, boot: str = "1", port: int | None = None)
 
 @pytest.mark.asyncio
 async def test_many_at_once_take_few_entries(cluster: Any) -> None:
-    """Their order is that of their arrival, as the revisions of the entries show."""
+    """The entries' revisions show that arrival order is preserved."""
     registrations = Registrations(cluster.leader.plane)
     before = cluster.leader.node.status().last_index
     outcomes = await asyncio.gather(
@@ -41,7 +41,7 @@ async def test_many_at_once_take_few_entries(cluster: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_one_alone_is_proposed_as_it_is(cluster: Any) -> None:
-    """It waits for nobody."""
+    """A single registration is not delayed."""
     outcome = await Registrations(cluster.leader.plane).register(request(cluster, 1))
     assert outcome.changed
     assert not outcome.parts
@@ -49,7 +49,7 @@ async def test_one_alone_is_proposed_as_it_is(cluster: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_each_has_its_own_conflicts_and_refusals(cluster: Any) -> None:
-    """A service that another one holds, and a life that is over, concern nobody else."""
+    """A conflicting service or a replaced boot does not affect the other registrations."""
     registrations = Registrations(cluster.leader.plane)
     await registrations.register(request(cluster, 7, boot="old"))
     await registrations.register(request(cluster, 7, boot="new"))
@@ -73,7 +73,7 @@ async def test_each_has_its_own_conflicts_and_refusals(cluster: Any) -> None:
 async def test_a_batch_that_the_log_refuses_is_taken_apart(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What changed between the look and the log costs entries, not registrations."""
+    """A state change after the check costs extra entries but loses no registration."""
     plane, refused = cluster.leader.plane, []
     propose = plane.propose
 
@@ -94,7 +94,7 @@ async def test_a_batch_that_the_log_refuses_is_taken_apart(
 
 @pytest.mark.asyncio
 async def test_a_repeated_registration_waits_with_the_first(cluster: Any) -> None:
-    """Who gives up and asks again has kept its place, and nothing is done twice."""
+    """A retry keeps its place in the queue, and nothing is done twice."""
     registrations = Registrations(cluster.leader.plane)
     before = cluster.leader.node.status().last_index
     impatient = asyncio.create_task(registrations.register(request(cluster, 1)))
@@ -108,7 +108,7 @@ async def test_a_repeated_registration_waits_with_the_first(cluster: Any) -> Non
 
 @pytest.mark.asyncio
 async def test_who_waits_is_alive(cluster: Any) -> None:
-    """The leader's memory hears of it; of a life that was replaced it does not."""
+    """A queued registration renews the lease, unless its boot was replaced."""
     plane = cluster.leader.plane
     registrations = Registrations(plane)
     for boot in ("old", "new"):
@@ -125,7 +125,7 @@ async def test_who_waits_is_alive(cluster: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_no_registration_follows_a_farewell(cluster: Any) -> None:
-    """What still waits is dropped, and what is on its way is awaited."""
+    """Queued registrations are dropped, and proposed ones are awaited."""
     registrations = Registrations(cluster.leader.plane)
     calls = [
         asyncio.create_task(registrations.register(request(cluster, number))) for number in range(3)
@@ -139,13 +139,13 @@ async def test_no_registration_follows_a_farewell(cluster: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_a_follower_refuses_at_once(three: Any) -> None:
-    """It names the leader."""
+    """The error names the leader."""
     with pytest.raises(errors.NotLeaderError):
         await Registrations(three.routers[1].plane).register(request(three, 1))
 
 
 def test_the_widest_source_can_be_registered() -> None:
-    """Its registration is one command, and fits into the log of a router."""
+    """Its registration is one command, which must fit in a log entry."""
     names = [f"{number:0253}" for number in range(10_000)]
     description = info_pb2.ServiceDescription(
         name="wide", kind=info_pb2.KIND_SOURCE, partitions=names

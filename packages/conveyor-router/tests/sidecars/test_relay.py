@@ -1,4 +1,4 @@
-"""A sidecar may speak to any router: the leader hears it, and answers as if it had come itself."""
+"""A sidecar may call any router, and gets the same response as from the leader."""
 
 from __future__ import annotations
 
@@ -36,19 +36,19 @@ def heartbeat(sidecar: str, boot: str = "boot-1") -> wire.SidecarHeartbeatReques
 
 @pytest_asyncio.fixture
 async def steady(three: Any) -> AsyncIterator[Any]:
-    """Three routers whose leader keeps its office, however busy this process is."""
+    """Three routers whose leader stays stable even if this process is busy."""
     for router in three.routers:
         await router.node.reconfigure(
             election_timeout_min_ms=10_000, election_timeout_max_ms=20_000
         )
     yield three
-    for router in three.routers:  # to stop takes as long as an election
+    for router in three.routers:  # Stopping takes as long as an election.
         await router.node.reconfigure(election_timeout_min_ms=100, election_timeout_max_ms=200)
 
 
 @pytest_asyncio.fixture
 async def follower(steady: Any) -> AsyncIterator[SidecarServiceStub]:
-    """The service of a router that does not lead, without a client that looks for the leader."""
+    """Return a follower's service, without a client that follows redirects."""
     async with grpc.aio.insecure_channel(steady.routers[1].address) as channel:
         yield SidecarServiceStub(channel)
 
@@ -61,7 +61,7 @@ def calls(router: InProcessRouter, method: str) -> int:
 
 @pytest.mark.asyncio
 async def test_a_follower_passes_on_many_requests_in_few(steady: Any, follower: Any) -> None:
-    """Each has its own answer, which is the leader's; the leader is told who lives."""
+    """Each request gets the leader's response, and renews its sidecar's lease."""
     names = [f"s-{number}" for number in range(60)]
     answers = await asyncio.gather(*[follower.RegisterSidecar(registration(one)) for one in names])
     assert {answer.cluster_id for answer in answers} == {steady.leader.node.cluster_id}
@@ -79,17 +79,17 @@ async def test_a_follower_passes_on_many_requests_in_few(steady: Any, follower: 
 
 @pytest.mark.asyncio
 async def test_a_client_needs_one_connection(steady: Any) -> None:
-    """It asks the router that it was given, and is not sent on."""
+    """The client calls the router that it was given, and is not redirected."""
     await steady.register("a", ("source", "in"))
     await steady.sidecars.heartbeat(heartbeat("a"))
     assert steady.channel.leader == steady.routers[1].address
-    await steady.admin.apply([steady.pipeline()])  # which only the leader does
+    await steady.admin.apply([steady.pipeline()])  # Only the leader serves this.
     assert steady.channel.leader == steady.leader.address
 
 
 @pytest.mark.asyncio
 async def test_nobody_takes_the_place_of_another(follower: Any) -> None:
-    """A life that another one has replaced is refused, and concerns nobody else in its message."""
+    """A replaced boot is rejected without affecting the rest of its batch."""
     await follower.RegisterSidecar(registration("a", "old"))
     await follower.RegisterSidecar(registration("a", "new"))
     fine, refused = await asyncio.gather(
@@ -107,7 +107,7 @@ async def test_nobody_takes_the_place_of_another(follower: Any) -> None:
 async def test_nobody_waits_for_the_last_of_a_message(
     steady: Any, follower: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Who is done hears of it; the others are asked for again, and keep their place."""
+    """Finished requests are answered. The others are resent and keep their place."""
     monkeypatch.setattr("conveyor_router.sidecars.sidecar_service.RELAYED_MAX_S", 0.2)
     release, register = asyncio.Event(), Registrations.register
 
@@ -126,7 +126,7 @@ async def test_nobody_waits_for_the_last_of_a_message(
 
 @pytest.mark.asyncio
 async def test_requests_wait_for_the_next_leader(steady: Any, follower: Any) -> None:
-    """Those who speak while leadership changes hear of it by a later answer alone."""
+    """During a change of leader, sidecars notice only a delayed response."""
     await follower.RegisterSidecar(registration("a"))
     moving = asyncio.create_task(
         steady.leader.node.transfer_leadership(steady.routers[2].node.node_id)
@@ -158,7 +158,7 @@ async def test_a_router_that_comes_to_lead_answers_itself(steady: Any, follower:
 
 @pytest.mark.asyncio
 async def test_without_a_leader_sidecars_are_sent_away_after_a_moment(three: Any) -> None:
-    """So that those of a router that is cut off find the others."""
+    """The sidecars of a partitioned router can then find the others."""
     for router in (three.routers[0], three.routers[2]):
         await router.server.stop(0)
         await router.node.shutdown(transfer=False)
@@ -172,7 +172,7 @@ async def test_without_a_leader_sidecars_are_sent_away_after_a_moment(three: Any
 async def test_a_leader_of_an_older_release_is_asked_by_the_sidecars_themselves(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It does not know the method; the client follows the answer as it always has."""
+    """That leader lacks the relay method, so the client follows a redirect."""
 
     async def unknown(_: Any, request: Any, context: Any) -> None:
         await context.abort(grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
@@ -189,7 +189,7 @@ async def test_a_leader_of_an_older_release_is_asked_by_the_sidecars_themselves(
 async def test_a_follower_of_an_older_release_sends_sidecars_to_the_leader(
     steady: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It refuses what is not for it; the client goes where it says, and stays there."""
+    """That follower redirects, and the client stays with the leader."""
 
     async def refuse(relay: Any, request: Any, context: Any) -> None:
         raise relay._plane.not_leader()

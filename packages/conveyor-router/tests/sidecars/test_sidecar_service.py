@@ -26,7 +26,7 @@ async def next_table(updates: Any) -> Any:
 
 @pytest.mark.asyncio
 async def test_registration_hands_out_what_a_sidecar_needs(cluster: Any) -> None:
-    """Lease, heartbeat interval, buffer limits, all routers, and whose they are."""
+    """The response has the lease, heartbeat interval, buffer limits, routers and cluster ID."""
     answer = await cluster.register("a", ("source", "in"))
     assert (answer.lease.seconds, answer.heartbeat_interval.seconds) == (15, 5)
     assert answer.buffer.total_records_max == 100_000
@@ -38,7 +38,7 @@ async def test_registration_hands_out_what_a_sidecar_needs(cluster: Any) -> None
 
 @pytest.mark.asyncio
 async def test_the_first_sidecar_to_register_an_endpoint_keeps_it(cluster: Any) -> None:
-    """The second one is told who has it."""
+    """The second sidecar is told which one holds it."""
     first = cluster.local("a", "sink", "out")
     second = sidecar_pb2.LocalService()
     second.CopyFrom(first)
@@ -74,7 +74,7 @@ async def test_a_registration_out_of_bounds_is_refused(
 
 @pytest.mark.asyncio
 async def test_a_service_without_a_kind_is_refused(cluster: Any) -> None:
-    """What it cannot be used for is not registered."""
+    """A service without a kind cannot be used, so it is not registered."""
     service = sidecar_pb2.LocalService(service_id="x", endpoint="127.0.0.1:1")
     with pytest.raises(errors.InvalidRequestError, match="kind"):
         await cluster.sidecars.register_sidecar(
@@ -86,7 +86,7 @@ async def test_a_service_without_a_kind_is_refused(cluster: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_heartbeats_write_nothing(cluster: Any) -> None:
-    """A thousand of them cost no log entry."""
+    """A thousand heartbeats write no log entry."""
     await cluster.register("a", ("source", "in"))
     before = cluster.leader.node.status().last_index
     for _ in range(20):
@@ -98,7 +98,7 @@ async def test_heartbeats_write_nothing(cluster: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_a_stranger_is_told_to_register(cluster: Any) -> None:
-    """Unknown sidecars, and starts that another one has replaced."""
+    """This applies to unknown sidecars and to replaced boots."""
     answer = await cluster.sidecars.heartbeat(beat())
     assert answer.commands[0].HasField("re_register")
     await cluster.register("a", boot="boot-2")
@@ -124,7 +124,7 @@ async def test_a_reported_change_of_health_is_recorded_once(cluster: Any) -> Non
 
 @pytest.mark.asyncio
 async def test_a_draining_sidecar_hears_of_it(cluster: Any) -> None:
-    """By its heartbeat, and its work goes to others."""
+    """The heartbeat response reports the drain, and its work moves to other sidecars."""
     await cluster.run_flights()
     await cluster.sidecars.drain_sidecar("a", "node maintenance")
     answer = await cluster.sidecars.heartbeat(beat())
@@ -133,7 +133,7 @@ async def test_a_draining_sidecar_hears_of_it(cluster: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_a_table_from_another_past_is_opened_again(cluster: Any) -> None:
-    """A revision that the cluster does not have cannot be caught up with."""
+    """The routers can never catch up with a revision from another history."""
     await cluster.register("a")
     answer = await cluster.sidecars.heartbeat(beat(revision_applied=10_000))
     assert answer.commands[0].HasField("resync")
@@ -141,7 +141,7 @@ async def test_a_table_from_another_past_is_opened_again(cluster: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_a_table_comes_first_and_then_whenever_it_changes(cluster: Any) -> None:
-    """Assignments reach the sidecar; what concerns others does not send its table again."""
+    """Assignments reach the sidecar, and other sidecars' changes do not resend its table."""
     await cluster.register("a", ("source", "in"), ("transform", "mid"))
     updates = cluster.sidecars.watch_table("a", "boot-1")
     first = await next_table(updates)
@@ -169,7 +169,7 @@ async def test_a_table_comes_first_and_then_whenever_it_changes(cluster: Any) ->
 
 @pytest.mark.asyncio
 async def test_what_concerns_others_is_progress_only(cluster: Any) -> None:
-    """The table is not sent again, the revision is."""
+    """Only the revision is sent."""
     await cluster.register("a", ("source", "in"))
     updates = cluster.sidecars.watch_table("a", "boot-1")
     first = await next_table(updates)
@@ -183,7 +183,7 @@ async def test_what_concerns_others_is_progress_only(cluster: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_a_sidecar_that_is_gone_sees_it_in_its_table(cluster: Any) -> None:
-    """It is not registered any more, and has nothing to do."""
+    """The table shows it as unregistered and has no work."""
     await cluster.run_flights()
     updates = cluster.sidecars.watch_table("b", "boot-1")
     assert (await next_table(updates)).table.pipelines
@@ -196,7 +196,7 @@ async def test_a_sidecar_that_is_gone_sees_it_in_its_table(cluster: Any) -> None
 
 @pytest.mark.asyncio
 async def test_an_old_start_cannot_deregister_a_new_one(cluster: Any) -> None:
-    """A slow shutdown does not take its successor away."""
+    """A slow shutdown must not remove its successor."""
     await cluster.register("a", boot="boot-2")
     with pytest.raises(errors.FencedError, match="boot-2"):
         await cluster.sidecars.deregister_sidecar("a", "boot-1")
@@ -204,7 +204,7 @@ async def test_an_old_start_cannot_deregister_a_new_one(cluster: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_every_router_serves_tables_and_a_watch_moves_on(three: Any) -> None:
-    """When the router of a watch goes away, the watch goes on at another one."""
+    """When its router stops, the watch continues on another one."""
     await three.register("a", ("source", "in"))
     updates = three.sidecars.watch_table("a", "boot-1")
     first = await next_table(updates)
@@ -223,7 +223,7 @@ async def test_every_router_serves_tables_and_a_watch_moves_on(three: Any) -> No
 async def test_a_router_behind_the_sidecar_sends_it_elsewhere(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A table from the past is never sent."""
+    """An outdated table is never sent."""
     monkeypatch.setattr("conveyor_router.sidecars.table_watch.CATCH_UP_MAX_S", 0.05)
     await cluster.register("a")
     request = sidecar_pb2.WatchTableRequest(sidecar_id="a", boot_id="boot-1", revision_known=10_000)
@@ -236,7 +236,7 @@ async def test_a_router_behind_the_sidecar_sends_it_elsewhere(
 
 @pytest.mark.asyncio
 async def test_a_sidecar_of_an_older_release_gets_whole_tables(cluster: Any) -> None:
-    """It does not ask for differences, and all instances are in each table that it gets."""
+    """It does not request deltas, so each table has all instances."""
     await cluster.run_flights()
     stream = cluster.channel.stream_any(
         lambda channel: SidecarServiceStub(channel).WatchTable,
@@ -256,7 +256,7 @@ async def test_a_sidecar_of_an_older_release_gets_whole_tables(cluster: Any) -> 
 
 @pytest.mark.asyncio
 async def test_silence_becomes_a_decision_and_the_table_tells(cluster: Any) -> None:
-    """Expiry is recorded, and the next heartbeat asks for a registration."""
+    """The expiry is recorded, and the next heartbeat response requests a registration."""
     await cluster.register("a")
     record = (await cluster.leader.state()).sidecars["a"]
     plane = cluster.leader.plane
@@ -273,7 +273,7 @@ async def test_silence_becomes_a_decision_and_the_table_tells(cluster: Any) -> N
 
 @pytest.mark.asyncio
 async def test_the_age_of_a_table_is_known_with_and_without_a_leader(cluster: Any) -> None:
-    """The leader hears it by heartbeats; every router remembers what it told on its watches."""
+    """The leader learns it from heartbeats, and every router tracks what it has sent."""
     await cluster.run_flights()
     watch = cluster.sidecars.watch_table("a", "boot-1", 0)
     update = await anext(watch)
@@ -290,7 +290,7 @@ async def test_the_age_of_a_table_is_known_with_and_without_a_leader(cluster: An
 
 @pytest.mark.asyncio
 async def test_a_killer_is_known_to_every_sidecar_of_its_pipeline(cluster: Any) -> None:
-    """Found out by one, in the table of the other; released again, gone from it."""
+    """A record quarantined by one sidecar is in the other's table until it is released."""
     await cluster.run_flights()
     record = table_pb2.QuarantinedRecord(stage="mid", fingerprint=b"\x0f" * 16, size=200)
     updates = cluster.sidecars.watch_table("b", "boot-1")
@@ -304,7 +304,7 @@ async def test_a_killer_is_known_to_every_sidecar_of_its_pipeline(cluster: Any) 
 
 @pytest.mark.asyncio
 async def test_a_fingerprint_that_is_none_is_refused(cluster: Any) -> None:
-    """And changes nothing."""
+    """The rejected request changes nothing."""
     await cluster.run_flights()
     with pytest.raises(errors.InvalidRequestError, match="fingerprint"):
         await cluster.sidecars.quarantine_records(
@@ -314,7 +314,7 @@ async def test_a_fingerprint_that_is_none_is_refused(cluster: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_a_sidecar_hears_which_of_its_stages_and_edges_are_gone(cluster: Any) -> None:
-    """With their pipeline, or with a change of it; what only runs elsewhere is not gone."""
+    """Covers deleted and changed pipelines. A stage that only moved elsewhere is not gone."""
     await cluster.run_flights()
     flights, former = "default/flights", "default/former"
     stages = [
@@ -340,7 +340,7 @@ async def test_a_sidecar_hears_which_of_its_stages_and_edges_are_gone(cluster: A
 
 @pytest.mark.asyncio
 async def test_nothing_is_gone_of_a_document_that_this_release_cannot_read(cluster: Any) -> None:
-    """Routers of two releases run side by side during an upgrade; heartbeats are answered."""
+    """During an upgrade two releases run side by side, and heartbeats must still work."""
     await cluster.register("a", ("source", "in"))
     await cluster.leader.plane.propose(
         RouterCommand.CreatePipeline(pipeline_id="default/newer", manifest=b"{}", digest="1")

@@ -1,4 +1,4 @@
-"""Tables that follow the state step by step are the tables of the state."""
+"""Incrementally updated tables equal the tables computed from the state."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ KINDS = {"src": ServiceType.SOURCE, "mid": ServiceType.TRANSFORM, "out": Service
 
 
 class World:
-    """An agreed state in which things happen."""
+    """A replicated state with random changes."""
 
     def __init__(self) -> None:
         self.raft = InProcessRaft()
@@ -67,7 +67,7 @@ class World:
 
     def pipeline(self, name: str, version: int = 0) -> None:
         mid: dict[str, Any] = {"id": "mid", "transform": "mid"}
-        if name == "three":  # whether an instance leaves depends on the others
+        if name == "three":  # Whether an instance is leaving depends on the others.
             mid["parallelism"] = 1 + version % 3
         spec = {
             "stages": [{"id": "src", "source": "src"}, mid, {"id": "out", "sink": "out"}],
@@ -106,7 +106,7 @@ class World:
             self.raft.apply(command)
 
     def act(self, chance: random.Random) -> None:
-        """Let something happen."""
+        """Apply a random change."""
         sidecar, pipeline = chance.choice(SIDECARS), chance.choice(PIPELINES)
         known = sidecar in self.state.sidecars
         match chance.randrange(12):
@@ -165,7 +165,7 @@ NEAR = {"src": {"mid"}, "mid": {"src", "out"}, "out": {"mid"}}
 
 
 def expected(state: RouterState, sidecar_id: str, *, brief: bool) -> table_pb2.SidecarTable:
-    """The table as it follows from the state at once."""
+    """Return the table computed directly from the state."""
     table = table_for(state, sidecar_id)
     message = table_pb2.SidecarTable(
         revision=table.revision, sidecar_id=sidecar_id, boot_id=table.boot_id
@@ -186,7 +186,7 @@ def expected(state: RouterState, sidecar_id: str, *, brief: bool) -> table_pb2.S
 
 
 def witnesses(instances: Sequence[TableInstance], stage: str) -> list[TableInstance]:
-    """Two that tell a far stage that somebody is there."""
+    """Return the two instances that show distant stages that a stage is running."""
     there = [one for one in instances if one.stage == stage]
     return [one for one in there if not (one.leaving or one.deserted)][:2] or there[:2]
 
@@ -203,10 +203,10 @@ def request(sidecar_id: str, boot_id: str = "b1", **fields: object) -> wire.Watc
 def test_tables_that_follow_step_by_step_are_those_of_the_state(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Differences and whole tables, at every sidecar, whatever happens; also for who comes back.
+    """Checks deltas and whole tables for every sidecar, including after reconnects.
 
-    Half of the worlds remember few changes, as after a burst; half of the sidecars keep what they
-    were told of themselves.
+    Half of the worlds keep only a short change history, as after a burst, and half of the sidecars
+    set `keeps_own`.
     """
     if seed % 2:
         monkeypatch.setattr("conveyor_raft.router.history.HISTORY_MAX", 3)
@@ -228,7 +228,7 @@ def test_tables_that_follow_step_by_step_are_those_of_the_state(
         finish(book.catch_up(world.state, concerned))
         assert book.revision == world.state.table_revision
         for one in SIDECARS:
-            if chance.random() < 0.1:  # it opens its stream anew, maybe at another router
+            if chance.random() < 0.1:  # It reconnects, possibly to another router.
                 again = request(one, known=held[one].known, keeps_own=keeps.get(one, False))
                 differences[one] = Differences(again)
             update = differences[one].update(book, world.state)
@@ -249,7 +249,7 @@ def test_tables_that_follow_step_by_step_are_those_of_the_state(
 
 
 def test_only_what_a_change_concerns_is_looked_at() -> None:
-    """One sidecar of a hundred pipelines' sidecars starts anew: one pipeline, and its sidecars."""
+    """Restarting one sidecar among a hundred pipelines affects only its own pipeline."""
     world, book = World(), TableBook()
     for number in range(100):
         world.pipeline(f"p{number}")
@@ -267,7 +267,7 @@ def test_only_what_a_change_concerns_is_looked_at() -> None:
 
 
 def test_a_restart_is_told_to_those_who_speak_to_the_sidecar() -> None:
-    """One replica of a hundred begins anew: itself, the source and the sink hear of it, briefly."""
+    """One of a hundred replicas restarts. Only it, the source and the sink get a small delta."""
     world, book = World(), TableBook()
     world.pipeline("one")
     world.sidecar("source", "src")
@@ -302,7 +302,7 @@ def test_a_restart_is_told_to_those_who_speak_to_the_sidecar() -> None:
 def test_a_pipeline_that_fails_takes_no_other_one_with_it(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Its sidecars keep what they have."""
+    """Its sidecars keep their current tables."""
     world, book = World(), TableBook()
     world.pipeline("one")
     world.pipeline("two")
@@ -331,14 +331,14 @@ def test_a_pipeline_that_fails_takes_no_other_one_with_it(
 
 
 def test_a_difference_upon_something_else_is_refused_and_all_is_asked_for_again() -> None:
-    """A table is never put together from parts of two pasts."""
+    """A table is never assembled from two different histories."""
     world, book, held = World(), TableBook(), HeldTable()
     world.pipeline("one")
     world.sidecar("a", "src", "mid", "out")
     world.plan()
     finish(book.catch_up(world.state, set()))
     teller = Differences(request("a"))
-    assert teller.update(book, world.state) is not None  # and gets lost
+    assert teller.update(book, world.state) is not None  # This update is lost.
     world.sidecar("b", "mid")
     world.plan()
     finish(book.catch_up(world.state, set()))

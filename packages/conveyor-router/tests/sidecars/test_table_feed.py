@@ -15,7 +15,7 @@ from conveyor_router.sidecars.table_feed import Listener, TableFeed
 
 
 class World:
-    """A state that a feed follows, for sidecars that all listen."""
+    """A state with a feed, and a listener for each sidecar."""
 
     def __init__(self, sidecars: int) -> None:
         self.raft = InProcessRaft()
@@ -49,7 +49,7 @@ class World:
 async def test_changes_that_come_in_one_go_are_told_in_one_go(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """However many sidecars come back one after another, their tables are made once."""
+    """Tables are built once, however many sidecars return in quick succession."""
     monkeypatch.setattr(table_feed, "GATHERED_PER_SIDECAR_S", 60.0)
     monkeypatch.setattr(table_feed, "GATHERED_MAX_S", 60.0)
     world = World(200)
@@ -64,7 +64,7 @@ async def test_changes_that_come_in_one_go_are_told_in_one_go(
 
 @pytest.mark.asyncio
 async def test_changes_that_do_not_end_are_told_nevertheless() -> None:
-    """The first of them does not wait for the last."""
+    """The debounce has a maximum delay."""
     world = World(20)
     with world.followed():
         async with asyncio.timeout(10):
@@ -76,7 +76,7 @@ async def test_changes_that_do_not_end_are_told_nevertheless() -> None:
 
 @pytest.mark.asyncio
 async def test_when_changes_pause_everybody_hears_how_far_the_router_is() -> None:
-    """Before, only whom they concern."""
+    """Until then, only the affected sidecars are woken."""
     world = World(20)
     with world.followed() as listeners:
         async with asyncio.timeout(10):

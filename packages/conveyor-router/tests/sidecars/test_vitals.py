@@ -1,4 +1,4 @@
-"""The leader asks sidecars for their vitals seldom, and keeps the answers out of the log."""
+"""The leader requests vitals infrequently, and keeps them out of the log."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def told(heard: ReportedVitals, now_ms: int = 0, wall_ms: int = 0) -> wire.Sidec
 
 
 def test_every_tenth_heartbeat_is_asked_whether_it_answers_or_not() -> None:
-    """Of a sidecar of an earlier release nothing is said."""
+    """No vitals are reported for a sidecar of an earlier release."""
     heard = ReportedVitals()
     asked = [now_ms for now_ms in range(1, 26) if heard.take(heartbeat(), now_ms)]
     assert asked == [1, 11, 21]
@@ -33,7 +33,7 @@ def test_every_tenth_heartbeat_is_asked_whether_it_answers_or_not() -> None:
 
 
 def test_a_clock_is_known_however_late_the_answer_is_and_whatever_the_leaders_does() -> None:
-    """It said 50 to 52 s when the steady clock said 1 s."""
+    """The sidecar's clock read 50 to 52 s when the monotonic clock read 1 s."""
     heard = ReportedVitals()
     question = heard.take(heartbeat(), 1_000)
     heard.take(heartbeat(question=question, asked_after_ms=50_000, asked_before_ms=52_000), 9_000)
@@ -47,7 +47,7 @@ def test_a_clock_is_known_however_late_the_answer_is_and_whatever_the_leaders_do
 
 
 def test_an_answer_to_another_question_and_a_large_one_are_ignored() -> None:
-    """The first was the former leader's."""
+    """The first response was meant for the previous leader."""
     heard = ReportedVitals()
     question = heard.take(heartbeat(), 1_000)
     heard.take(heartbeat(question=question + 1, found=DISK), 2_000)
@@ -58,7 +58,7 @@ def test_an_answer_to_another_question_and_a_large_one_are_ignored() -> None:
 
 @pytest.mark.asyncio
 async def test_vitals_come_through_a_follower_and_never_enter_the_log(three: Any) -> None:
-    """They are in the list of sidecars."""
+    """They appear in the list of sidecars."""
     await three.register("a")
     index = three.leader.node.status().last_index
     sent_ms = int(time.time() * 1000) + 60_000

@@ -132,7 +132,7 @@ def check_method(caller: Principal, method: str) -> None:
     """
     roles = ALLOWED.get(method, frozenset())
     if caller.role not in roles:
-        others = ", ".join(sorted(roles)) or "nobody"
+        others = ", ".join(sorted(roles)) or "none"
         raise DeniedError(f"{caller} may not call {method.rpartition('/')[2]}; allowed: {others}")
 
 

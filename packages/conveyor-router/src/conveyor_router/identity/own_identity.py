@@ -34,7 +34,7 @@ from conveyor_raft.config import TlsConfig
 
 _log = logging.getLogger(__name__)
 
-FOLDER = "identity"
+DIRECTORY = "identity"
 """The identity directory, relative to the data directory."""
 LOOK_S = 60.0
 JOIN_TIMEOUT_S = 30.0
@@ -51,7 +51,7 @@ def is_secured(settings: RouterSettings) -> bool:
     security = settings.security
     given = settings.join or security.certificate or security.ca_key
     addresses = (settings.listen_addr, settings.raft_addr)
-    files = IdentityFiles.within(settings.data_dir / FOLDER)
+    files = IdentityFiles.within(settings.data_dir / DIRECTORY)
     return (
         bool(given)
         or not all(map(is_loopback, addresses))
@@ -126,11 +126,11 @@ async def own_identity(settings: RouterSettings, newcomers: Newcomers) -> OwnIde
 
 async def _found(settings: RouterSettings, newcomers: Newcomers) -> OwnIdentity:
     security, principal = settings.security, Principal(Role.ROUTER, str(settings.node_id))
-    files = IdentityFiles.within(settings.data_dir / FOLDER)
+    files = IdentityFiles.within(settings.data_dir / DIRECTORY)
     for private in (files.key.parent, files.authority_key, security.ca_key):
         if private is not None and (reason := keep_private(private)):
             raise ValueError(reason)
-    authority, joining = None, settings.data_dir / FOLDER / "joining"
+    authority, joining = None, settings.data_dir / DIRECTORY / "joining"
     if security.certificate and security.key and security.ca:
         files = IdentityFiles(security.certificate, security.key, security.ca)
         if security.ca_key is not None:
@@ -168,7 +168,7 @@ def _first_authority(settings: RouterSettings, files: IdentityFiles) -> Authorit
         raise ConfigError(
             "routers that bootstrap together over a network, or that previously ran without "
             "certificates, need a shared certificate authority: create one (conveyor authority "
-            "FOLDER) and set security.ca and security.ca_key on all of them. For a new cluster, "
+            "DIRECTORY) and set security.ca and security.ca_key on all of them. For a new cluster, "
             "you can instead start one router without --peers and let the others join it "
             "(conveyor token create --router; --join). On a trusted network, "
             "CONVEYOR_INSECURE=true disables certificates"

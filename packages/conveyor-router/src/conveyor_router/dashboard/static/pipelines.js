@@ -42,7 +42,7 @@ export function Pipelines({ seen }) {
           columns=${COLUMNS}
           rows=${rows}
           keyOf=${(row) => row.name}
-          widths="minmax(11rem, 4fr) 8rem 5rem 6.5rem 7.5rem 5rem minmax(14rem, 7fr)"
+          widths="minmax(11rem, 4fr) 8rem 6rem 6.5rem 7.5rem 5.5rem minmax(14rem, 7fr)"
           part=${`${state} ${search.text}`}
         />`
       : isCurrent(seen) &&
