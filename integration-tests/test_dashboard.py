@@ -254,7 +254,10 @@ async def test_records_are_seen_as_they_pass(page: Any) -> None:
     """Records are shown as plain text, and can be filtered."""
     await go(page, "/pipelines/default/orders/validated/records")
     records = page.get_by_role("list", name="Records")
-    await records.locator("li", has_text="<b>book</b>").first.click()
+    book = records.locator("li", has_text="<b>book</b>").first
+    await book.wait_for()
+    await records.hover(force=True)  # The list stops moving under the pointer.
+    await book.click()
     record = records.locator("li", has=page.locator("details[open]"))
     await record.get_by_label("Payload").get_by_text('"item": "<b>book</b>"').wait_for()
     assert re.fullmatch(r"\d\d:\d\d:\d\d\.\d{3}", await record.locator("time").inner_text())

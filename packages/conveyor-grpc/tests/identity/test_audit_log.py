@@ -23,7 +23,7 @@ def test_a_change_has_a_line_with_its_fields(caplog: pytest.LogCaptureFixture) -
         pass
     request = admin_pb2.DeleteRequest(kind="Sink", namespace="shop", name="show")
     with pytest.raises(ConflictError), audited(ANN, HERE, f"{ADMIN}Delete", request):
-        raise ConflictError("somebody was quicker")
+        raise ConflictError("concurrent change")
     first, second = caplog.records
     assert first.message == (
         f"operator ann, at {HERE}: apply Pipeline default/flights, an invalid document: done"

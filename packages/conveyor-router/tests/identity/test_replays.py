@@ -168,7 +168,7 @@ async def test_a_sidecar_vouches_for_its_own_processes(secured: IssuingRouter) -
         ):
             await client.renew(key, worker=3)
     async with secured.channel(ANN) as channel:
-        with pytest.raises(InvalidRequestError, match="operator ann has no 2"):
+        with pytest.raises(InvalidRequestError, match="operator ann cannot have worker 2"):
             await IdentityClient(channel).renew(key, worker=2)
 
 

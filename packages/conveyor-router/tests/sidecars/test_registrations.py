@@ -80,7 +80,7 @@ async def test_a_batch_that_the_log_refuses_is_taken_apart(
     async def refusing(command: RouterCommand) -> Any:
         if isinstance(command, RouterCommand.Batch):
             refused.append(command)
-            raise CommandRejected("full", "somebody was faster")
+            raise CommandRejected("full", "concurrent change")
         return await propose(command)
 
     monkeypatch.setattr(plane, "propose", refusing)

@@ -92,8 +92,8 @@ class Authority:
             raise ValueError(
                 "the certificate authority expired on "
                 f"{self.certificate.not_valid_after_utc:%Y-%m-%d}; if this machine's clock is "
-                "correct, create a new one (conveyor authority DIRECTORY), restart all routers with "
-                "it as security.ca and security.ca_key, and give sidecars and users new join "
+                "correct, create a new one (conveyor authority DIRECTORY), restart all routers "
+                "with it as security.ca and security.ca_key, and give sidecars and users new join "
                 "tokens"
             )
         names = [x509.DNSName(name) for name in principal.dns_names(trust_domain)]
