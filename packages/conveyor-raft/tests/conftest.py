@@ -1,8 +1,8 @@
-"""Options of the whole suite."""
+"""Command-line options of the test suite."""
 
 import pytest
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """`--rewrite` makes what the code does now the transcripts of the scripts."""
+    """Add `--rewrite`, which regenerates the scripts' transcripts from current behaviour."""
     parser.addoption("--rewrite", action="store_true", help="renew the transcripts of the scripts")

@@ -1,4 +1,4 @@
-"""A file arrives as it left, whatever it looked like on the way, and never larger than bounded."""
+"""Compression round-trips a backup, and decompression uses bounded memory."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ ALL = [pb.COMPRESSION_UNSPECIFIED, pb.COMPRESSION_NONE, pb.COMPRESSION_GZIP, pb.
 @pytest.mark.parametrize("compression", ALL)
 @pytest.mark.parametrize("size", [1_000, 1_000_000])
 def test_it_arrives_as_it_left(compression: Any, size: int) -> None:
-    """However the stream is cut."""
+    """Data survives a round trip however the compressed stream is split."""
     if compression == pb.COMPRESSION_ZSTD:
         pytest.importorskip("zstandard", reason="needs the extra zstd")
     sent = b"".join(compressed(iter(PIECES), compression))
@@ -35,7 +35,6 @@ def test_it_arrives_as_it_left(compression: Any, size: int) -> None:
 
 @pytest.mark.parametrize("compression", ALL[2:])
 def test_garbage_is_refused(compression: Any) -> None:
-    """Not half believed."""
     if compression == pb.COMPRESSION_ZSTD:
         pytest.importorskip("zstandard", reason="needs the extra zstd")
     with pytest.raises(BackupDamaged, match="cannot decompress"):
@@ -43,7 +42,7 @@ def test_garbage_is_refused(compression: Any) -> None:
 
 
 def test_a_bomb_explodes_in_small_pieces() -> None:
-    """A few bytes that claim to be a gigabyte take no gigabyte."""
+    """Highly compressed data is decompressed in pieces, with bounded memory."""
     deflater = zlib.compressobj(9, zlib.DEFLATED, 16 + zlib.MAX_WBITS)
     bomb = b"".join(deflater.compress(bytes(1 << 20)) for _ in range(64)) + deflater.flush()
     inflating = Inflating(pb.COMPRESSION_GZIP)
@@ -54,7 +53,7 @@ def test_a_bomb_explodes_in_small_pieces() -> None:
 
 
 def test_without_the_package_zstd_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
-    """And names what works without it."""
+    """Without zstandard, the error names the extra to install and suggests gzip."""
     real = builtins.__import__
 
     def hidden(name: str, *rest: Any) -> Any:

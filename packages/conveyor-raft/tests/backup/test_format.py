@@ -1,4 +1,4 @@
-"""A backup's file says everything about itself, and is whole or refused."""
+"""A backup file is self-describing, and is rejected unless it is intact."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def backup(tmp_path: Path) -> BackupFile:
 
 
 def test_what_is_written_is_read(backup: BackupFile) -> None:
-    """Header and state come back, in pieces of any size; nothing else is left in the folder."""
+    """The header and the state are read back, and no temporary file remains."""
     found = read_backup(backup.path)
     assert found == backup
     assert found.header == header_of()
@@ -58,7 +58,7 @@ def test_what_is_written_is_read(backup: BackupFile) -> None:
 
 
 def test_every_cut_is_told_from_a_change(backup: BackupFile) -> None:
-    """Wherever a copy broke off, it is no backup."""
+    """A truncated or extended file is rejected."""
     data = backup.path.read_bytes()
     for length in [0, 5, 13, 14, 100, backup.state_offset, len(data) - 33, len(data) - 1]:
         backup.path.write_bytes(data[:length])
@@ -70,7 +70,7 @@ def test_every_cut_is_told_from_a_change(backup: BackupFile) -> None:
 
 
 def test_every_flipped_bit_is_noticed(backup: BackupFile) -> None:
-    """In the head, the header, the state and the digest; nothing damaged is ever used."""
+    """A flipped bit in any part of the file is detected."""
     data = backup.path.read_bytes()
     for at in [*range(0, backup.state_offset, 7), *range(backup.state_offset, len(data), 501)]:
         changed = bytearray(data)
@@ -81,7 +81,6 @@ def test_every_flipped_bit_is_noticed(backup: BackupFile) -> None:
 
 
 def test_a_newer_format_is_refused_by_name(backup: BackupFile) -> None:
-    """Not guessed at."""
     data = bytearray(backup.path.read_bytes())
     data[8:10] = struct.pack("<H", 9)
     backup.path.write_bytes(data)
@@ -90,7 +89,7 @@ def test_a_newer_format_is_refused_by_name(backup: BackupFile) -> None:
 
 
 def test_a_source_that_lies_leaves_nothing(tmp_path: Path) -> None:
-    """The digest that was announced is compared with what arrived."""
+    """State that does not match the announced digest leaves no file."""
     for source in (STATE[:-1], b"y" * len(STATE)):
         with pytest.raises(BackupDamaged):
             write_backup(tmp_path / "a.backup", header_of(), io.BytesIO(source))
@@ -98,7 +97,7 @@ def test_a_source_that_lies_leaves_nothing(tmp_path: Path) -> None:
 
 
 def test_a_file_that_changes_while_it_is_read_is_noticed(backup: BackupFile) -> None:
-    """Checked before, changed since."""
+    """A change after verification is detected while the state is read."""
     data = bytearray(backup.path.read_bytes())
     data[backup.state_offset + 77] ^= 1
     backup.path.write_bytes(data)
@@ -107,7 +106,7 @@ def test_a_file_that_changes_while_it_is_read_is_noticed(backup: BackupFile) -> 
 
 
 def test_what_cannot_be_written_is_said(tmp_path: Path) -> None:
-    """A folder that is not there, a file that is not there."""
+    """A missing directory or file raises BackupFailed."""
     with pytest.raises(BackupFailed, match="cannot write"):
         write_backup(tmp_path / "none" / "a.backup", header_of(), io.BytesIO(STATE))
     with pytest.raises(BackupFailed, match="cannot read"):

@@ -1,4 +1,4 @@
-"""A directory of backups: bounded names, bounded room, nothing half written."""
+"""The backup directory: name validation, reserved space and atomic writes."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def store(tmp_path: Path) -> BackupStore:
 
 
 def test_the_newest_stands_first_and_damaged_ones_are_listed(store: BackupStore) -> None:
-    """An operator sees everything that takes room, and what is wrong with it."""
+    """The listing is newest first, and includes damaged files with their problem."""
     assert store.list() == []
     for index in (1, 3, 2):
         store.write(header_of(index), io.BytesIO(STATE))
@@ -57,7 +57,7 @@ def test_the_newest_stands_first_and_damaged_ones_are_listed(store: BackupStore)
     "name", ["", ".", "..", "../secret", "a/b", "/etc/passwd", "a\0b", "x" * 101, "a.backup", "ä"]
 )
 def test_a_name_never_leads_out(store: BackupStore, tmp_path: Path, name: str) -> None:
-    """What a caller says is a name in the directory or nothing."""
+    """A backup name cannot refer to a file outside the directory."""
     (tmp_path / "secret.backup").write_bytes(b"x")
     for act in (store.get, store.delete):
         with pytest.raises(BackupNotFound):
@@ -66,7 +66,7 @@ def test_a_name_never_leads_out(store: BackupStore, tmp_path: Path, name: str) -
 
 
 def test_a_symlink_is_no_backup(store: BackupStore, tmp_path: Path) -> None:
-    """Whatever it leads to; what it leads to stays."""
+    """A symlink is neither read nor deleted as a backup."""
     source = BackupStore(tmp_path / "elsewhere").write(header_of(), io.BytesIO(STATE))
     store.directory.mkdir()
     (store.directory / "link.backup").symlink_to(source.path)
@@ -77,7 +77,7 @@ def test_a_symlink_is_no_backup(store: BackupStore, tmp_path: Path) -> None:
 
 
 def test_an_upload_counts_when_it_is_whole(store: BackupStore, tmp_path: Path) -> None:
-    """Then it has the name that its header gives it; before, it is nothing."""
+    """An upload is listed only when complete, under the ID from its header."""
     source = BackupStore(tmp_path / "elsewhere").write(header_of(), io.BytesIO(STATE))
     data = source.path.read_bytes()
     upload = store.spool(len(data), "1")
@@ -98,7 +98,6 @@ def test_an_upload_counts_when_it_is_whole(store: BackupStore, tmp_path: Path) -
 def test_an_upload_that_is_not_whole_leaves_nothing(
     store: BackupStore, tmp_path: Path, change: Callable[[bytes], bytes]
 ) -> None:
-    """Whatever arrives instead."""
     source = BackupStore(tmp_path / "elsewhere").write(header_of(), io.BytesIO(STATE))
     data = source.path.read_bytes()
     upload = store.spool(len(data), "1")
@@ -110,7 +109,7 @@ def test_an_upload_that_is_not_whole_leaves_nothing(
 
 
 def test_what_a_crash_left_is_swept(tmp_path: Path) -> None:
-    """Half an upload takes no room for ever; whole backups stay."""
+    """Opening the store deletes partial uploads and keeps complete backups."""
     store = BackupStore(tmp_path)
     kept = store.write(header_of(), io.BytesIO(STATE))
     (tmp_path / "upload-3.tmp").write_bytes(b"half")
@@ -121,7 +120,7 @@ def test_what_a_crash_left_is_swept(tmp_path: Path) -> None:
 
 
 def test_room_for_the_log_is_left(tmp_path: Path) -> None:
-    """A backup is refused before it could fill the disk that the node needs."""
+    """A backup is rejected before it could use the disk space reserved for the log."""
     store = BackupStore(tmp_path, spare_bytes=1 << 60)
     with pytest.raises(BackupFailed, match="are reserved for the log"):
         store.write(header_of(), io.BytesIO(STATE))
@@ -160,7 +159,7 @@ for attempt in ("write", "upload"):
 
 @pytest.mark.processes
 def test_a_disk_that_refuses_leaves_nothing(tmp_path: Path) -> None:
-    """A real refusal of the kernel in the middle of a file: a clear error, and no left-overs."""
+    """A write error in the middle of a file raises BackupFailed and leaves no file."""
     done = subprocess.run(
         [sys.executable, "-c", FULL, str(tmp_path), header_of().model_dump_json()],
         capture_output=True,
@@ -174,7 +173,7 @@ def test_a_disk_that_refuses_leaves_nothing(tmp_path: Path) -> None:
 def test_nothing_is_written_through_a_link(
     store: BackupStore, tmp_path: Path, link: Callable[[Path, Path], None]
 ) -> None:
-    """Where a backup will be, or what is half written of one."""
+    """Links at a backup's final or temporary path are not written through."""
     precious, header = tmp_path / "precious", header_of()
     precious.write_text("mine")
     store.directory.mkdir()
@@ -188,7 +187,7 @@ def test_nothing_is_written_through_a_link(
 
 
 def test_a_hard_link_to_another_file_is_no_backup(store: BackupStore, tmp_path: Path) -> None:
-    """Nothing of the file is told, and it stays when the link is deleted."""
+    """A hard-linked foreign file is not revealed in errors, and survives the deletion."""
     precious = tmp_path / "precious"
     precious.write_text("hunter2" * 100)
     store.directory.mkdir()

@@ -1,4 +1,4 @@
-"""The command, called as a shell would."""
+"""A fixture that invokes the command line."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ Run = Callable[..., Result]
 
 @pytest.fixture
 def run() -> Run:
-    """Call `conveyor-raft` with these words; `typed` is what a person enters."""
+    """Invoke `conveyor-raft` with arguments, and with `typed` as standard input."""
 
     def call(*words: object, typed: str | None = None, code: int = 0) -> Result:
         result = CliRunner().invoke(cli, [str(word) for word in words], input=typed)

@@ -1,4 +1,4 @@
-"""The command helps, completes, and says what is wrong with a command line."""
+"""Help, shell completion and usage errors of the command line."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def invoke(*words: str) -> tuple[int, str]:
 
 @pytest.mark.parametrize("name", COMMANDS)
 def test_each_command_helps_by_examples(name: str) -> None:
-    """Help shows what to type, and its first sentence is what the group's help says."""
+    """Each command's help has an example, and its summary matches the group's help."""
     code, output = invoke(name, "--help")
     assert code == 0
     assert f"  conveyor-raft {name}" in output
@@ -30,7 +30,6 @@ def test_each_command_helps_by_examples(name: str) -> None:
 
 
 def test_the_groups_help_names_commands_and_exit_codes() -> None:
-    """A newcomer sees where to begin, a script's author which codes there are."""
     code, output = invoke("--help")
     assert code == 0
     for word in (*COMMANDS, "Getting started:", "Exit codes:"):
@@ -67,7 +66,7 @@ def test_the_groups_help_names_commands_and_exit_codes() -> None:
     ],
 )
 def test_a_wrong_command_line_exits_with_2(words: list[str], hint: str) -> None:
-    """And says what would be right."""
+    """A usage error exits with status 2 and a hint."""
     code, output = invoke(*words)
     assert code == 2, output
     assert hint in output
@@ -87,7 +86,6 @@ def python(code: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.mark.processes
 def test_completion_offers_commands() -> None:
-    """The program answers its own completion."""
     done = python(
         "import os, sys; os.environ.update(_CONVEYOR_RAFT_COMPLETE='bash_complete',"
         " COMP_WORDS='conveyor-raft st', COMP_CWORD='1');"
@@ -112,7 +110,6 @@ main()
 
 @pytest.mark.processes
 def test_without_click_the_command_says_what_to_install() -> None:
-    """conveyor-raft alone installs lean; the command is there and says what it lacks."""
     done = python(WITHOUT)
     assert done.returncode == 2
     assert "install conveyor-raft with the `cli` extra" in done.stderr
@@ -120,7 +117,7 @@ def test_without_click_the_command_says_what_to_install() -> None:
 
 @pytest.mark.processes
 def test_a_mistake_of_ours_is_told_from_a_refusal() -> None:
-    """Exit code 70, with the trace."""
+    """An internal error exits with status 70 and asks for a bug report."""
     done = python(
         "import sys; from conveyor_raft.cli import options\n"
         "def broken(work):\n    work.close(); raise KeyError('ours')\n"
@@ -140,7 +137,7 @@ def test_the_version_is_the_distributions() -> None:
 
 
 def test_nobody_answers(run: Any) -> None:
-    """Exit code 4: where it was asked, why there is no answer, and what to check."""
+    """An unreachable node exits with status 4, its address and a suggestion."""
     for words in (["status"], ["members"], ["transfer"], ["backup", "--list"]):
         result = run(*words, "-e", "127.0.0.1:1", "--timeout", "5", code=4)
         assert "no response from 127.0.0.1:1" in result.output
@@ -150,7 +147,7 @@ def test_nobody_answers(run: Any) -> None:
 def test_a_path_may_begin_with_the_home_folder(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """After `--tls-cert=` no shell fills it in."""
+    """The command expands `~` itself, because shells do not after `--tls-cert=`."""
     monkeypatch.setenv("HOME", str(tmp_path))
     (tmp_path / "node.pem").touch()
     result = CliRunner().invoke(cli, ["status", "--tls-cert=~/node.pem"])

@@ -1,4 +1,4 @@
-"""A copy that cannot be deleted afterwards changes nothing about what a command has done."""
+"""A failure to delete the server's copy of a backup does not change a command's result."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ Call = Callable[..., Awaitable[tuple[int, str, str]]]
 
 
 class Keeping(BackupServiceImpl):
-    """Deletes nothing; and, if told so, its answer to a restoration is lost on the way."""
+    """A backup service that cannot delete, and can lose its response to a restore."""
 
     loses_answers = False
 
     async def DeleteSnapshot(self, request: Any, context: Any) -> Any:
-        """Refuse, as a read-only disk does."""
+        """Fail as a read-only disk would."""
         await refuse(context, BackupFailed("the disk is read-only"))
 
     async def RestoreSnapshot(self, request: Any, context: Any) -> pb.RestoreSnapshotResponse:
-        """Restore, and perhaps cut the line."""
+        """Restore, then fail the call if `loses_answers` is set."""
         answer = await super().RestoreSnapshot(request, context)
         if self.loses_answers and not request.validate_only:
             await context.abort(grpc.StatusCode.UNAVAILABLE, "Connection reset by peer")
@@ -45,7 +45,7 @@ class Keeping(BackupServiceImpl):
 
 @asynccontextmanager
 async def served(folder: Path) -> AsyncIterator[tuple[RaftNode[Any, Any, Any], Keeping, Call]]:
-    """A node whose copies stay, and the command as a process that asks it."""
+    """Yield a node that cannot delete backups, its service and a command runner."""
     async with memory_cluster(1, KeyValueStateMachine) as (node,):
         server = grpc.aio.server()
         service = Keeping(node, folder / "kept")
@@ -72,7 +72,7 @@ async def served(folder: Path) -> AsyncIterator[tuple[RaftNode[Any, Any, Any], K
 
 @pytest.mark.processes
 async def test_a_restoration_is_told_as_it_ended(tmp_path: Path) -> None:
-    """Done is 0 and unknown is 5, never "nothing was changed"; the copy is a note."""
+    """A restore exits with 0, or 5 if its outcome is unknown, and mentions the leftover copy."""
     async with served(tmp_path) as (node, service, call):
         await node.propose(put("a", b"1"))
         backup = await Backups(node, tmp_path / "safe").create()
@@ -94,7 +94,7 @@ async def test_a_restoration_is_told_as_it_ended(tmp_path: Path) -> None:
 
 @pytest.mark.processes
 async def test_a_backup_that_arrived_is_taken(tmp_path: Path) -> None:
-    """The file is there and whole, so the command has done what it was asked for."""
+    """A downloaded backup is a success even if the server's copy cannot be deleted."""
     async with served(tmp_path) as (node, _, call):
         await node.propose(put("a", b"1"))
         code, out, err = await call("backup", tmp_path / "monday.backup")

@@ -1,4 +1,4 @@
-"""What `conveyor-raft status` says of a cluster whose nodes may have lost what they promised."""
+"""`conveyor-raft status` for a cluster whose nodes may have lost durable state."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ COPIED = "/d is a copy; if so, do this"
 
 
 def cluster(*suspicions: str, leader: int = 0) -> Cluster:
-    """Three voters, of which so many answer."""
+    """Return three voters, of which one responds for each given suspicion."""
     members = [
         pb.MemberState(member=raft_pb2.Member(node_id=n, raft_address=f"n{n}:1"), part="voter")
         for n in (1, 2, 3)
@@ -45,7 +45,7 @@ def cluster(*suspicions: str, leader: int = 0) -> Cluster:
     ],
 )
 def test_who_does_not_vote_does_not_count(suspicions: tuple[str, ...], said: str) -> None:
-    """Though it answers."""
+    """A suspect node does not count toward the quorum although it responds."""
     lines = troubles(cluster(*suspicions))
     assert lines[0] == f"cluster c: {said}"
     named = [line for line in lines if "/d is a copy" in line]
@@ -53,7 +53,7 @@ def test_who_does_not_vote_does_not_count(suspicions: tuple[str, ...], said: str
 
 
 def test_a_clock_that_differs_is_named() -> None:
-    """By what most of the others say; an older release says nothing, and is left out."""
+    """Clock skew is measured against the majority, ignoring nodes that report no time."""
     three = cluster("", "", "", leader=1)
     three.clocks_ms = {"n1:1": 3_600_100, "n2:1": 90, "n3:1": 100}
     assert three.clock_differences_ms == {"n1:1": 3_600_000, "n2:1": -10, "n3:1": 0}
@@ -65,7 +65,7 @@ def test_a_clock_that_differs_is_named() -> None:
 
 
 def test_what_helps_a_cluster_without_a_leader() -> None:
-    """Waiting does not, if a majority is suspect; starting the others may, if it is not."""
+    """The advice is to recover if a majority is suspect, and otherwise to start nodes."""
     assert next_move(cluster("", COPIED, COPIED)) == (
         "waiting will not help: if so, do this; otherwise, stop all nodes and run"
         " `conveyor-raft recover` on the most up-to-date one"

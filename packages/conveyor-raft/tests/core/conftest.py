@@ -1,4 +1,4 @@
-"""Builders for the core's tests: one core, its peers as plain messages."""
+"""Fixtures for testing one core, whose peers are simulated by plain messages."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ CLUSTER = ClusterId(b"test")
 
 @dataclass
 class Harness:
-    """A core under test. Writes complete when the test says so; `sent` is what has left."""
+    """A core under test. Writes complete on `flush`, and `sent` holds its sent messages."""
 
     core: RaftCore
     node_id: NodeId
@@ -74,7 +74,7 @@ class Harness:
         return self.take()
 
     def flush(self) -> Output:
-        """Let everything handed out become durable."""
+        """Make all pending writes durable."""
         ids = [out.write.write_id for out in self.outputs if out.write is not None]
         self.written = max([self.written, *ids])
         self.sent += [message for write_id, message in self.held if write_id <= self.written]
@@ -83,13 +83,13 @@ class Harness:
         return self.take()
 
     def bodies(self, to: int | None = None) -> list[Body]:
-        """What has left since the last call, without envelopes."""
+        """Return the bodies of the messages sent since the last call."""
         bodies = [message.body for message in self.sent if to in {None, message.to}]
         self.sent.clear()
         return bodies
 
     def lead(self) -> None:
-        """Win the next election with everybody's vote."""
+        """Win the next election."""
         self.expire()
         self.flush()
         membership = self.core.membership
@@ -112,7 +112,7 @@ def membership() -> Callable[[int], Membership]:
 
 @pytest.fixture
 def frame() -> Callable[..., Frame]:
-    """`frame(3, 2, "a", "b")`: entries 3 and 4 of term 2."""
+    """Return a builder: `frame(3, 2, "a", "b")` has entries 3 and 4 of term 2."""
 
     def build(first: int, term: int, *payloads: str, timestamp_ms: int = 0) -> Frame:
         data = [payload.encode() for payload in payloads] or [b"x"]
@@ -123,9 +123,9 @@ def frame() -> Callable[..., Frame]:
 
 @pytest.fixture
 def harness(membership: Callable[[int], Membership]) -> Callable[..., Harness]:
-    """Node 1 (or another) of a fresh cluster, or with more frames behind the first entry.
+    """Return a builder for a node of a new cluster, optionally with further frames.
 
-    Its elections are the paper's, without pre-votes and without loyalty, unless `options` say so.
+    Pre-vote and check-quorum are off, as in the Raft paper, unless `options` enables them.
     """
 
     def build(

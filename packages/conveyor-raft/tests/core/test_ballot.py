@@ -16,7 +16,7 @@ from conveyor_raft.core.types import LogId
     ],
 )
 def test_logs_are_compared_by_term_then_index(candidate, granted, harness, frame):
-    """Own log ends at 5 of term 3: longer but older loses, shorter but newer wins."""
+    """A newer last term wins the vote, and log length decides only within a term."""
     own = LogId(5, 3)
     assert at_least_as_complete(candidate, own) is granted
     voter = harness(frames=[frame(2, 3, "a", "b", "c", "d")])
@@ -26,7 +26,7 @@ def test_logs_are_compared_by_term_then_index(candidate, granted, harness, frame
 
 
 def test_no_answer_before_the_vote_is_durable(harness):
-    """Neither a grant nor a refusal leaves while the write that it depends on is pending."""
+    """Neither a grant nor a rejection is sent while the vote's write is pending."""
     voter = harness()
     out = voter.hear(2, 5, RequestVote(LogId(9, 4)))
     assert out.messages == []
@@ -38,7 +38,7 @@ def test_no_answer_before_the_vote_is_durable(harness):
 
 
 def test_one_vote_for_each_term_also_after_a_restart(harness):
-    """The same candidate gets the same answer again; another one is refused."""
+    """After a restart, a node repeats its vote for the same candidate and rejects others."""
     voter = harness(term=5, voted_for=2)
     voter.hear(3, 5, RequestVote(LogId(9, 5)))
     voter.hear(2, 5, RequestVote(LogId(9, 5)))
@@ -49,7 +49,7 @@ def test_one_vote_for_each_term_also_after_a_restart(harness):
 
 
 def test_a_candidate_keeps_its_vote_when_it_gives_up(harness):
-    """Back to follower in the same term, it refuses others."""
+    """A candidate that returns to follower in the same term votes for no other node."""
     node = harness()
     node.expire()
     node.flush()
@@ -62,7 +62,7 @@ def test_a_candidate_keeps_its_vote_when_it_gives_up(harness):
 
 
 def test_a_granted_vote_renews_patience_a_refused_one_does_not(harness):
-    """Otherwise a candidate that cannot win could keep everybody from campaigning."""
+    """Only a granted vote resets the timer, so a losing candidate cannot block elections."""
     node = harness()
     before = node.core.next_deadline
     node.tick(100)

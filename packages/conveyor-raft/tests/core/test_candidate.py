@@ -5,7 +5,7 @@ from conveyor_raft.core.types import LogId, RaftRole
 
 
 def test_requests_leave_after_the_own_vote_is_durable(harness):
-    """Otherwise a crash could make this node vote twice in the term it asked for."""
+    """Vote requests wait for the candidate's own vote, so a crash cannot cause a second one."""
     node = harness()
     out = node.expire()
     assert out.messages == []
@@ -16,7 +16,7 @@ def test_requests_leave_after_the_own_vote_is_durable(harness):
 
 
 def test_voters_are_counted_not_messages(harness):
-    """A duplicate counts once, a stranger never."""
+    """A duplicate vote counts once, and a non-member's vote does not count."""
     node = harness(5)
     node.expire()
     node.flush()
@@ -30,7 +30,7 @@ def test_voters_are_counted_not_messages(harness):
 
 
 def test_a_lost_request_is_repeated_within_the_term(harness):
-    """Only to those who have not answered."""
+    """A vote request is repeated only to voters that have not responded."""
     node = harness()
     node.expire()
     node.flush()
@@ -41,7 +41,7 @@ def test_a_lost_request_is_repeated_within_the_term(harness):
 
 
 def test_late_grants_elect_nobody(harness):
-    """Grants of term 2 that arrive in term 7 are nothing."""
+    """Votes of term 2 that arrive in term 7 are ignored."""
     node = harness()
     node.expire()
     node.flush()
@@ -53,8 +53,7 @@ def test_late_grants_elect_nobody(harness):
 
 
 def test_grants_of_the_election_before_are_nothing(harness):
-    """The node is a candidate again, in the next term: who voted for it in the last one has not
-    voted for it in this one."""
+    """A candidate does not count votes from its previous election."""
     node = harness()
     node.expire()
     node.flush()
@@ -70,7 +69,6 @@ def test_grants_of_the_election_before_are_nothing(harness):
 
 
 def test_a_leader_of_the_same_term_ends_the_candidacy(harness):
-    """Somebody else has won."""
     node = harness()
     node.expire()
     node.hear(3, 2, AppendEntries(1, LogId(1, 1), 0, ()))
@@ -79,7 +77,6 @@ def test_a_leader_of_the_same_term_ends_the_candidacy(harness):
 
 
 def test_an_election_without_result_is_followed_by_another(harness):
-    """With a new term and a new timeout."""
     node = harness()
     node.expire()
     node.flush()
@@ -90,7 +87,7 @@ def test_an_election_without_result_is_followed_by_another(harness):
 
 
 def test_a_slow_disk_begins_no_second_election(harness):
-    """While the own vote is not durable, another term would only give it more to write."""
+    """A candidate starts no new term while its own vote is not yet durable."""
     node = harness()
     node.expire()
     for _ in range(50):
@@ -103,7 +100,7 @@ def test_a_slow_disk_begins_no_second_election(harness):
 
 @pytest.mark.parametrize("nodes", [1, 2, 4])
 def test_small_and_even_clusters_elect(nodes, harness):
-    """A sole voter needs but its own, durable vote; else two of two, or three of four."""
+    """Clusters of one, two and four voters elect a leader."""
     node = harness(nodes)
     if nodes == 1:
         assert node.core.next_deadline == 0
@@ -117,7 +114,6 @@ def test_small_and_even_clusters_elect(nodes, harness):
 
 
 def test_a_newer_term_in_any_answer_ends_the_candidacy(harness):
-    """A notice says nothing but the term."""
     node = harness()
     node.expire()
     out = node.hear(2, 9, TermNotice())
@@ -126,7 +122,7 @@ def test_a_newer_term_in_any_answer_ends_the_candidacy(harness):
 
 
 def test_timeouts_are_drawn_anew(harness):
-    """Equal clocks do not stay in step."""
+    """Election timeouts are randomized each time, so nodes do not stay in lockstep."""
     draws = set()
     node = harness()
     for _ in range(8):

@@ -20,7 +20,7 @@ FIVE = Membership(tuple(map(member, range(1, 6))), learners=(4, 5))
 
 @st.composite
 def wishes(draw):
-    """A settled membership of up to seven nodes, and something to do with each of ten."""
+    """Draw a membership of up to seven nodes, and a change that involves up to ten."""
     learners = draw(st.sets(st.integers(2, 7)))
     ids = {1, *learners, *draw(st.sets(st.integers(2, 7)))}
     membership = Membership(tuple(map(member, ids)), tuple(learners))
@@ -42,7 +42,7 @@ def wishes(draw):
 
 @given(wishes())
 def test_a_change_ends_where_set_algebra_says(wish):
-    """Through a staging of learners and a joint configuration, if it needs them."""
+    """A change reaches the expected sets, through learners and joint consensus if needed."""
     membership, change = wish
     try:
         change.check(membership)
@@ -92,7 +92,7 @@ def test_a_change_ends_where_set_algebra_says(wish):
     ],
 )
 def test_what_makes_no_sense_is_named(change, words):
-    """Unknown ids, ids named twice, shared addresses, no voter left."""
+    """Unknown or repeated IDs, shared addresses and removing all voters are rejected."""
     with pytest.raises(InvalidChange, match=words) as refused:
         change.check(FIVE)
     assert refused.value.retry_safe
@@ -111,7 +111,7 @@ def test_another_data_directory_is_another_node():
 
 
 def test_a_joint_configuration_remembers_who_leaves():
-    """Who is removed stays a member until the old half is left; a demoted one stays for good."""
+    """A removed voter stays a member until the joint configuration ends."""
     change = MembershipChange(promote=(4, 5), demote=(1,), remove=(2,))
     joint = change.final(FIVE, VERSION)
     assert joint.voters == (3, 4, 5)

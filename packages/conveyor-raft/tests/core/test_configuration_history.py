@@ -1,4 +1,4 @@
-"""Configurations against plain sets and lists: what is in force, and where changes lead."""
+"""The configuration history and membership changes, compared with sets and lists."""
 
 from itertools import pairwise
 
@@ -29,7 +29,7 @@ STEPS = st.lists(
 
 @given(STEPS)
 def test_the_history_is_a_list_of_what_stands_in_the_log(steps):
-    """E72. After any appends, truncations and compactions, the newest entry left is in force."""
+    """E72. After appends, truncations and compactions, the newest entry left is active."""
     first = Membership((member(1),))
     history = MembershipHistory([(LogIndex(0), first)])
     model, end, base = {0: first}, 0, 0
@@ -51,7 +51,6 @@ def test_the_history_is_a_list_of_what_stands_in_the_log(steps):
 
 
 def test_before_the_first_configuration_there_is_none():
-    """Nobody may ask what was in force before anything was."""
     history = MembershipHistory()
     assert history.active is None
     with pytest.raises(InvariantViolation, match="no configuration was active at index 3"):
@@ -63,8 +62,7 @@ ids = st.sets(st.integers(1, 7), max_size=3)
 
 @given(st.sets(st.integers(1, 5), min_size=1), st.data())
 def test_changes_are_set_algebra_and_never_lose_the_quorum(voters, data):
-    """Whatever is added, promoted, demoted and removed: the sets come out, by way of steps of which
-    any two that follow each other share a member in all their quorums."""
+    """Any change reaches the expected sets, and consecutive steps have overlapping quorums."""
     draw = data.draw
     learners = draw(ids) - voters
     everybody = voters | learners
@@ -105,7 +103,7 @@ def test_changes_are_set_algebra_and_never_lose_the_quorum(voters, data):
 
 
 def assert_quorums_meet(old, new):
-    """The complement of a quorum of one is never a quorum of the other."""
+    """Assert that the complement of a quorum of `old` is never a quorum of `new`."""
     nodes = sorted({*old.electors, *new.electors})
     for bits in range(1 << len(nodes)):
         group = {node for place, node in enumerate(nodes) if bits >> place & 1}
@@ -114,7 +112,7 @@ def assert_quorums_meet(old, new):
 
 
 def test_who_was_dropped_is_remembered_for_a_while():
-    """The last 64, for their addresses; and a snapshot's configuration drops others as well."""
+    """The last 64 removed members are kept, including those that a snapshot removes."""
     history = MembershipHistory()
     for index in range(1, 101):
         history.append(LogIndex(index), Membership((member(1), member(index + 1))))

@@ -1,4 +1,4 @@
-"""Compaction at somebody's wish, and other options while the core runs."""
+"""Manual compaction, and changing options while the core is running."""
 
 from dataclasses import replace
 
@@ -12,7 +12,7 @@ LEASES = {"lease_reads": True, "pre_vote": True, "check_quorum": True}
 
 @pytest.mark.parametrize(("proved", "keep", "forgotten"), [(20, 5, 15), (9, 5, 9), (20, 0, 20)])
 def test_a_wish_to_compact_spares_who_is_slow_and_alive(harness, proved, keep, forgotten):
-    """It shortens the trail, and cuts nobody off who can still be served."""
+    """Manual compaction shortens the log but keeps the entries that a live follower needs."""
     one = harness(3, snapshot_trailing_entries=20)
     one.lead()
     one.flush()
@@ -34,7 +34,7 @@ def test_a_wish_to_compact_spares_who_is_slow_and_alive(harness, proved, keep, f
 
 
 def test_without_a_snapshot_nothing_is_forgotten(harness):
-    """Only what a durable snapshot holds may go."""
+    """Only entries covered by a durable snapshot can be compacted."""
     one = harness(3)
     one.core.compact(0)
     assert one.take().compact_through is None
@@ -42,7 +42,7 @@ def test_without_a_snapshot_nothing_is_forgotten(harness):
 
 @pytest.mark.parametrize("name", ["election_timeout_min_ms", "election_timeout_max_ms"])
 def test_what_leases_are_counted_by_stays_while_they_may_be_held(harness, name):
-    """A follower is loyal for the shortest timeout; a leader counts on it."""
+    """Election timeouts cannot change with lease reads on, because leases depend on them."""
     one = harness(**LEASES)
     before = CoreOptions(**LEASES)
     with pytest.raises(ValueError, match=f"{name} cannot change"):
@@ -57,7 +57,7 @@ def test_what_leases_are_counted_by_stays_while_they_may_be_held(harness, name):
     "change", [{"pre_vote": False}, {"check_quorum": False}, {"lease_drift_ppm": 1}]
 )
 def test_what_the_others_rely_on_does_not_change(harness, change):
-    """It takes a restart, so that nobody is loyal or asks under two rules in one life."""
+    """Options that other nodes rely on can change only with a restart."""
     plain = {"pre_vote": True, "check_quorum": True}
     one = harness(**plain)
     with pytest.raises(ValueError, match="cannot change while the node is running"):

@@ -1,4 +1,4 @@
-"""What can be seen of a core, and what its driver needs to know of members that come and go."""
+"""The core's observable state, including the members that its driver must connect to."""
 
 import pytest
 
@@ -19,7 +19,7 @@ from conveyor_raft.core.types import (
 
 @pytest.fixture
 def leader(harness):
-    """Node 1 of three leads, and an entry of its term is committed."""
+    """Node 1 as leader of three, with an entry of its term committed."""
     node = harness(3)
     node.lead()
     node.flush()
@@ -33,7 +33,7 @@ def ids(members):
 
 
 def test_whom_to_be_connected_with(leader, harness):
-    """All members; those who were removed, until they know it or the change is committed."""
+    """Contacts are all members, plus removed ones that are still departing."""
     assert ids(leader.core.contacts) == [1, 2, 3]
     leader.core.change_membership(MembershipChange(remove=(NodeId(3),)), token=1)
     leader.take()
@@ -44,7 +44,7 @@ def test_whom_to_be_connected_with(leader, harness):
 
 
 def test_a_follower_keeps_the_configuration_that_may_come_back(harness, membership):
-    """The newest is in force; the one before may be again, as long as this is not committed."""
+    """A follower keeps its old contacts until the new configuration is committed."""
     node = harness(3)
     node.hear(2, 2, AppendEntries(1, LogId(1, 1), 1, ()))
     newer = membership(2)
@@ -59,7 +59,7 @@ def test_a_follower_keeps_the_configuration_that_may_come_back(harness, membersh
 
 
 def test_what_is_durable_is_seen(leader):
-    """The end of the log, when it has reached the disk."""
+    """`durable_index` advances only when the write completes."""
     leader.core.propose([b"a"], wall_ms=0, token=3)
     leader.take()
     assert (leader.core.durable_index, leader.core.last_id.index) == (2, 3)
@@ -68,21 +68,21 @@ def test_what_is_durable_is_seen(leader):
 
 
 def test_a_failed_node_changes_nothing(leader):
-    """Nor does it say that somebody else leads."""
+    """A failed node rejects a membership change and names no leader."""
     leader.core.on_write_failed(9)
     answer = leader.core.change_membership(MembershipChange(remove=(NodeId(3),)), token=1)
     assert answer == Refused(RefusedReason.FAILED, None, 2)
 
 
 def test_nothing_changes_while_the_office_is_handed_over(leader):
-    """The target is named: it will be the one to ask."""
+    """During a leadership transfer, a change is rejected with the target as the hint."""
     assert leader.core.transfer(NodeId(2), token=4) == 2
     answer = leader.core.change_membership(MembershipChange(remove=(NodeId(3),)), token=5)
     assert answer == Refused(RefusedReason.TRANSFERRING, NodeId(2), 2)
 
 
 def test_the_loss_of_office_in_a_joint_configuration_is_an_unknown_outcome(harness):
-    """The joint configuration is in the log; the next leader may finish what it began."""
+    """Losing leadership in a joint configuration is Unknown, as a successor may finish it."""
     node = harness(3)
     node.lead()
     node.flush()
@@ -115,13 +115,13 @@ def test_the_loss_of_office_in_a_joint_configuration_is_an_unknown_outcome(harne
     ],
 )
 def test_a_membership_does_not_contradict_itself(membership, parts):
-    """No voter at all, strangers, who leaves without having voted, who leaves and stays."""
+    """A membership without voters, or with inconsistent roles, is rejected."""
     with pytest.raises(ValueError, match="contradict each other"):
         Membership(membership(3).members, **parts)
 
 
 def test_how_long_a_leader_leads_if_it_hears_nobody(harness):
-    """The longest patience of a follower after it has heard a quorum, and not a moment longer."""
+    """A leader steps down one maximum election timeout after it last heard from a quorum."""
     node = harness(3, check_quorum=True)
     node.lead()
     node.flush()
@@ -141,7 +141,7 @@ def test_how_long_a_leader_leads_if_it_hears_nobody(harness):
 
 
 def test_a_leader_that_needs_no_quorum_leads_for_ever(leader, harness):
-    """Without `check_quorum` there is no end to tell; a follower knows when it heard its leader."""
+    """Without `check_quorum` a leader has no deadline; a follower tracks its last contact."""
     assert leader.core.reach_until_ms is None
     follower = harness(3)
     assert follower.core.contact_ms is None

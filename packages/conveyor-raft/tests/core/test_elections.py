@@ -1,4 +1,4 @@
-"""Pre-votes, loyalty, and leaders without a majority: that elections disturb nobody."""
+"""Pre-vote, leader stickiness and check-quorum prevent disruptive elections."""
 
 import pytest
 
@@ -24,13 +24,13 @@ EQUAL = LogId(1, 1)
 
 @pytest.fixture
 def node(harness):
-    """Node 1 of three, as it is by default."""
+    """Node 1 of three, with the default options."""
     return harness(**ON)
 
 
 @pytest.fixture
 def leader(harness):
-    """It leads term 2 of three by plain election, and checks its majority."""
+    """The leader of term 2 among three nodes, with check-quorum but without pre-vote."""
     node = harness(check_quorum=True)
     node.lead()
     node.flush()
@@ -39,10 +39,10 @@ def leader(harness):
 
 
 class TestPreVote:
-    """Asking first."""
+    """The pre-vote phase of a would-be candidate."""
 
     def test_nothing_changes_however_often_it_asks(self, node):
-        """A node that is cut off stays in its term, with its vote, and writes nothing."""
+        """A partitioned node keeps its term and vote, and writes nothing."""
         for _ in range(100):
             out = node.expire()
             assert out.write is None
@@ -50,7 +50,7 @@ class TestPreVote:
         assert (node.core.term, node.core.voted_for, node.core.leader_id) == (1, None, None)
 
     def test_a_majority_that_would_is_followed_by_the_election(self, node):
-        """The question leaves at once; the request of the real election waits for the disk."""
+        """A pre-vote is sent at once, and a majority of grants starts the real election."""
         node.expire()
         (asked, _) = node.bodies()
         assert asked == PreVote(EQUAL, 2, node.now_ms)
@@ -60,7 +60,7 @@ class TestPreVote:
         assert [m.body for _, m in out.messages_after] == [RequestVote(EQUAL)] * 2
 
     def test_voters_are_counted_not_messages(self, harness):
-        """A duplicate counts once, a stranger never, and neither does another attempt."""
+        """Duplicates, non-members and responses to other rounds do not add to the count."""
         node = harness(5, **ON)
         node.expire()
         asked = node.bodies()[0]
@@ -73,7 +73,7 @@ class TestPreVote:
         assert node.core.role is RaftRole.CANDIDATE
 
     def test_late_answers_begin_no_campaign(self, node):
-        """Answers to an attempt that has ended, in whatever role they arrive."""
+        """Responses to a finished pre-vote round are ignored."""
         node.expire()
         first = node.bodies()[0]
         node.hear(2, 1, PreVoteReply(True, 2, first.round))
@@ -84,7 +84,7 @@ class TestPreVote:
         assert (node.core.role, node.core.term) == (RaftRole.LEADER, 2)
 
     def test_an_answer_from_an_older_term_counts(self, harness, frame):
-        """Who is behind may still be part of the majority."""
+        """A grant from a node in an older term counts toward the majority."""
         node = harness(frames=[frame(2, 7, "a")], **ON)
         node.expire()
         asked = node.bodies()[0]
@@ -92,7 +92,7 @@ class TestPreVote:
         assert (node.core.role, node.core.term) == (RaftRole.CANDIDATE, 8)
 
     def test_a_refusal_from_a_newer_term_is_obeyed(self, node):
-        """The term is adopted, without a vote; the next attempt asks for the term behind it."""
+        """A rejection from a newer term is adopted, and the next pre-vote asks for a later one."""
         node.expire()
         asked = node.bodies()[0]
         node.hear(2, 5, PreVoteReply(False, 2, asked.round))
@@ -103,7 +103,6 @@ class TestPreVote:
         assert node.bodies()[-1].term == 6
 
     def test_a_majority_of_refusals_ends_the_attempt(self, node):
-        """Back to waiting, until the time of this attempt is over."""
         node.expire()
         asked = node.bodies()[0]
         for sender in (2, 3):
@@ -111,20 +110,19 @@ class TestPreVote:
         assert node.core.role is RaftRole.FOLLOWER
 
     def test_a_leader_ends_the_attempt(self, node):
-        """Its heartbeat was only late."""
+        """A heartbeat returns a pre-candidate to follower."""
         node.expire()
         node.hear(3, 1, Heartbeat(1, 0))
         assert (node.core.role, node.core.leader_id) == (RaftRole.FOLLOWER, 3)
 
     def test_a_lost_question_is_repeated(self, node):
-        """To those who have not answered."""
         node.expire()
         node.bodies()
         node.tick(50)
         assert len(node.bodies()) == 2
 
     def test_newer_term_against_longer_log(self, harness, frame):
-        """The third node is dead; the one with the newer term has the shorter log. They agree."""
+        """Two nodes elect a leader when the one with the newer term has the shorter log."""
         newer = harness(frames=[], term=5, **ON)
         longer = harness(frames=[frame(2, 1, "a", "b")], node_id=2, **ON)
         both = {1: newer, 2: longer}
@@ -142,7 +140,7 @@ class TestPreVote:
         assert longer.core.term == 6
 
     def test_a_sole_voter_asks_nobody(self, harness):
-        """There is nobody to disturb."""
+        """A sole voter becomes leader without a pre-vote."""
         node = harness(1, **ON)
         node.take()
         node.flush()
@@ -150,7 +148,7 @@ class TestPreVote:
 
 
 class TestAnswers:
-    """What a node says when it is asked."""
+    """How a node responds to a pre-vote."""
 
     @pytest.mark.parametrize(
         ("last", "term", "granted"),
@@ -162,26 +160,26 @@ class TestAnswers:
         ],
     )
     def test_it_would_vote_as_it_votes(self, last, term, granted, node):
-        """For a complete log, and for a term newer than its own."""
+        """A pre-vote is granted for an up-to-date log and a newer term."""
         node.hear(2, 1, PreVote(last, term, 7))
         assert node.bodies() == [PreVoteReply(granted, term, 7)]
         assert (node.core.term, node.core.voted_for) == (1, None)
 
     def test_asking_from_a_newer_term_does_not_spread_it(self, node):
-        """The question of a node in term 8 leaves the others in term 1."""
+        """A pre-vote from a newer term does not change the receiver's term."""
         node.hear(2, 8, PreVote(EQUAL, 9, 7))
         assert node.core.term == 1
         assert node.bodies() == [PreVoteReply(True, 9, 7)]
 
     def test_an_answer_renews_no_patience(self, node):
-        """A node that asks for ever keeps nobody from campaigning."""
+        """A pre-vote does not reset the election timer, so it cannot block elections."""
         before = node.core.next_deadline
         node.tick(100)
         node.hear(2, 1, PreVote(EQUAL, 2, 7))
         assert node.core.next_deadline == before
 
     def test_while_the_leader_is_heard_the_answer_is_no(self, node):
-        """But the leader itself may ask: then it leads no more."""
+        """While the leader is live, only the leader itself is granted a pre-vote."""
         node.hear(2, 1, Heartbeat(1, 0))
         node.bodies()
         node.tick(149)
@@ -193,17 +191,17 @@ class TestAnswers:
         assert node.bodies()[-1] == PreVoteReply(True, 2, 9)
 
     def test_a_leader_says_no(self, leader):
-        """And stays where it is."""
+        """A leader rejects a pre-vote and keeps its role and term."""
         leader.hear(2, 2, PreVote(LogId(9, 2), 3, 7))
         assert leader.bodies() == [PreVoteReply(False, 3, 7)]
         assert (leader.core.role, leader.core.term) == (RaftRole.LEADER, 2)
 
 
 class TestLoyalty:
-    """Nobody is elected over the head of a live leader."""
+    """Leader stickiness: no candidate is elected while the leader is live."""
 
     def test_a_fresh_follower_does_not_hear_candidates(self, node):
-        """Neither vote nor term, until it has heard nothing for the shortest timeout."""
+        """A follower ignores vote requests for the minimum timeout after hearing its leader."""
         node.hear(2, 1, AppendEntries(1, EQUAL, 0, ()))
         node.bodies()
         node.tick(149)
@@ -216,7 +214,7 @@ class TestLoyalty:
         assert node.bodies()[-1] == VoteReply(True)
 
     def test_it_outlives_the_term(self, node):
-        """A term learned elsewhere does not end the time for which a leader may count on it."""
+        """Learning of a newer term does not end the stickiness that a leader relies on."""
         node.hear(2, 1, Heartbeat(1, 0))
         node.hear(3, 5, TermNotice())
         assert node.core.term == 5
@@ -226,21 +224,21 @@ class TestLoyalty:
         assert (node.core.term, node.bodies()) == (5, [])
 
     def test_a_candidate_sent_by_the_leader_is_heard(self, node):
-        """A transfer needs no silence."""
+        """A vote request for a leadership transfer bypasses stickiness."""
         node.hear(2, 1, Heartbeat(1, 0))
         node.hear(3, 2, RequestVote(EQUAL, forced=True))
         node.flush()
         assert node.bodies()[-1] == VoteReply(True)
 
     def test_a_leader_is_loyal_to_itself(self, leader):
-        """It learns of a newer term from answers, not from candidates."""
+        """A leader adopts a newer term from responses, but not from vote requests."""
         leader.hear(3, 5, RequestVote(LogId(9, 4)))
         assert (leader.core.role, leader.core.term) == (RaftRole.LEADER, 2)
         leader.hear(3, 5, TermNotice())
         assert leader.core.term == 5
 
     def test_without_it_elections_are_the_papers(self, harness):
-        """`check_quorum=False`."""
+        """With `check_quorum=False`, a follower accepts vote requests at any time."""
         node = harness()
         node.hear(2, 1, Heartbeat(1, 0))
         node.hear(3, 2, RequestVote(EQUAL))
@@ -248,14 +246,14 @@ class TestLoyalty:
 
 
 class TestCheckQuorum:
-    """A leader that nobody answers."""
+    """A leader that loses contact with its quorum."""
 
     def wait(self, node, ms):
         for _ in range(ms // 50):
             node.tick(50)
 
     def test_it_steps_down_in_its_term(self, leader):
-        """After the longest timeout; its proposals end, and so do new ones."""
+        """The leader steps down after the maximum election timeout and ends its proposals."""
         leader.core.propose([b"a"], wall_ms=0, token=1)
         leader.take()
         self.wait(leader, 300)
@@ -267,7 +265,7 @@ class TestCheckQuorum:
         assert leader.core.statistics()["quorums_lost"] == 1
 
     def test_one_answer_of_three_is_enough(self, leader):
-        """With its own voice that is a majority; an old or foreign answer is none."""
+        """One responding follower keeps a leader of three in place; stale responses do not."""
         for _ in range(20):
             self.wait(leader, 200)
             leader.hear(2, 2, HeartbeatReply(1, 1))
@@ -279,14 +277,13 @@ class TestCheckQuorum:
         assert leader.core.role is RaftRole.FOLLOWER
 
     def test_any_answer_counts(self, leader):
-        """A follower that stores entries is there."""
+        """An AppendAck counts as contact, like a heartbeat response."""
         for _ in range(20):
             self.wait(leader, 200)
             leader.hear(3, 2, AppendAck(2, 1))
         assert leader.core.role is RaftRole.LEADER
 
     def test_a_sole_voter_leads_for_ever(self, harness):
-        """It is its own majority."""
         node = harness(1, **ON)
         node.take()
         node.flush()
@@ -294,7 +291,7 @@ class TestCheckQuorum:
         assert node.core.role is RaftRole.LEADER
 
     def test_without_it_the_leader_stays(self, harness):
-        """`check_quorum=False`."""
+        """With `check_quorum=False`, an isolated leader does not step down."""
         node = harness()
         node.lead()
         self.wait(node, 5_000)
@@ -302,10 +299,10 @@ class TestCheckQuorum:
 
 
 class TestCampaigns:
-    """Who does not campaign, and who does so later."""
+    """Conditions that delay or prevent a campaign."""
 
     def test_not_while_the_disk_writes(self, node, frame):
-        """Entries of the leader are on their way to it: look again soon."""
+        """A node does not campaign while it is writing the leader's entries."""
         node.hear(2, 1, AppendEntries(1, EQUAL, 0, (frame(2, 1),)))
         for _ in range(5):
             node.expire()
@@ -315,7 +312,7 @@ class TestCampaigns:
         assert node.core.role is RaftRole.PRE_CANDIDATE
 
     def test_not_while_a_snapshot_is_installed(self, node, membership):
-        """What it would lead with is not there yet."""
+        """A node does not campaign until its snapshot is installed."""
         meta = SnapshotMeta(9, 1, 0, membership(3))
         node.hear(2, 1, InstallSnapshot(1, meta))
         node.flush()
@@ -326,7 +323,7 @@ class TestCampaigns:
         assert node.core.role is RaftRole.PRE_CANDIDATE
 
     def test_not_while_applying_is_far_behind(self, harness, frame):
-        """As a leader it would accept nothing."""
+        """A node that is far behind in applying does not campaign, as it could accept nothing."""
         node = harness(max_uncommitted_entries=3, **ON)
         node.hear(2, 1, AppendEntries(1, EQUAL, 4, (frame(2, 1, "a", "b", "c"),)))
         node.core.on_applied(1)
@@ -340,7 +337,7 @@ class TestCampaigns:
         assert node.core.role is RaftRole.PRE_CANDIDATE
 
     def test_not_while_the_driver_is_strained(self, harness):
-        """Whoever can hardly keep up follows well enough, and leads badly."""
+        """An overloaded node does not campaign, because it would be a poor leader."""
         node = harness(**ON)
         due_ms = node.core.next_deadline
         node.core.tick(due_ms, strained=True)
@@ -352,14 +349,14 @@ class TestCampaigns:
         assert node.core.role is RaftRole.PRE_CANDIDATE
 
     def test_priority_is_patience(self, harness):
-        """The delay comes on top of what chance draws, and changes no vote."""
+        """The priority delay is added to the random timeout, and does not affect voting."""
         node = harness(priority_delay_ms=1_000, **ON)
         assert 1_150 <= node.core.next_deadline <= 1_300
         node.hear(2, 1, PreVote(EQUAL, 2, 1))
         assert node.bodies() == [PreVoteReply(True, 2, 1)]
 
     def test_mixed_settings_elect(self, harness):
-        """A node that does not ask gets the vote of one that does, and the other way round."""
+        """Nodes with and without pre-vote can elect each other."""
         for one, other in ((True, False), (False, True)):
             node = harness(2, pre_vote=one)
             peer = harness(2, node_id=2, pre_vote=other)
@@ -377,6 +374,6 @@ class TestCampaigns:
 
 
 def test_options_say_no_to_what_makes_no_sense():
-    """A negative delay is none."""
+    """A negative priority delay is rejected."""
     with pytest.raises(ValueError, match="priority_delay_ms"):
         CoreOptions(priority_delay_ms=-1)

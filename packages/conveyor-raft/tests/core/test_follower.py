@@ -27,7 +27,7 @@ def append(prev: LogId, *frames: Frame, commit: int = 0, session: int = 7) -> Ap
 
 
 def test_an_acknowledgement_waits_for_the_disk(harness, frame):
-    """It leaves with the completion of the write that holds the entries."""
+    """The acknowledgement is sent when the write of its entries completes."""
     node = harness()
     out = node.hear(2, 1, append(LogId(1, 1), frame(2, 1, "a", "b")))
     assert out.messages == []
@@ -37,27 +37,27 @@ def test_an_acknowledgement_waits_for_the_disk(harness, frame):
 
 
 def test_only_what_was_proved_is_acknowledged(stale):
-    """Entries 8..12 are of nobody's concern to a leader that proves 7."""
+    """A follower acknowledges only the prefix that is known to match the leader's log."""
     stale.hear(2, 5, append(LogId(7, 2)))
     stale.flush()
     assert stale.bodies() == [AppendAck(7, 7)]
 
 
 def test_only_what_was_proved_is_committed(stale):
-    """The leader's commit index may lie in entries that this node has differently."""
+    """A follower commits only the prefix that is known to match the leader's log."""
     stale.hear(2, 5, append(LogId(7, 2), commit=12))
     assert stale.core.commit_index == 7
 
 
 def test_a_late_short_message_does_not_shorten_the_log(stale, frame):
-    """Equal entries are left alone, whatever stands behind them."""
+    """Matching entries do not truncate the entries after them."""
     out = stale.hear(2, 5, append(LogId(3, 2), frame(4, 2, "c", "d")))
     assert out.write is None or out.write.truncate_from is None
     assert stale.core.last_id == (12, 3)
 
 
 def test_a_conflict_cuts_exactly_there(stale, frame):
-    """In the middle of a frame of the leader and of one's own."""
+    """A conflict truncates at its exact index, even in the middle of a frame."""
     longer = frame(6, 2, "e", "f", "G", "H")
     out = stale.hear(2, 5, append(LogId(5, 2), longer, frame(10, 5, "I")))
     assert stale.core.last_id == (10, 5)
@@ -67,7 +67,7 @@ def test_a_conflict_cuts_exactly_there(stale, frame):
 
 
 def test_a_gap_is_never_stored(harness, frame):
-    """Reordered messages: the later one is refused until the earlier one is there."""
+    """A reordered message is rejected until the one before it has arrived."""
     node = harness()
     later = append(LogId(3, 1), frame(4, 1, "c"))
     node.hear(2, 1, later)
@@ -79,13 +79,13 @@ def test_a_gap_is_never_stored(harness, frame):
 
 
 def test_a_refusal_names_the_whole_term(stale):
-    """The term that stands there and where it begins, so the leader can skip it."""
+    """A rejection names the conflicting term and its first index, so the leader can skip it."""
     stale.hear(2, 5, append(LogId(11, 4)))
     assert stale.bodies() == [AppendConflict(7, 11, 3, 8)]
 
 
 def test_what_is_committed_is_never_cut(harness, frame):
-    """A leader that wants to replace a committed entry has broken the rules; this node stops."""
+    """An attempt to replace a committed entry raises InvariantViolation."""
     node = harness(frames=[frame(2, 2, "a", "b", "c")], term=3)
     node.hear(2, 3, append(LogId(4, 2), commit=3))
     assert node.core.commit_index == 3
@@ -98,7 +98,7 @@ def test_what_is_committed_is_never_cut(harness, frame):
 
 
 def test_a_message_that_reaches_back_into_what_is_committed_needs_no_check(harness, frame):
-    """It is answered with the commit index; only what lies behind it is new."""
+    """Committed entries in a message are skipped, and only later ones are appended."""
     node = harness(frames=[frame(2, 2, "a", "b", "c")], term=2)
     node.hear(2, 2, append(LogId(4, 2), commit=4))
     node.bodies()
@@ -112,7 +112,6 @@ def test_a_message_that_reaches_back_into_what_is_committed_needs_no_check(harne
 
 @pytest.mark.parametrize("case", ["gap before", "gap between", "older", "too new", "below prev"])
 def test_malformed_messages_are_dropped_and_counted(case, harness, frame):
-    """What no leader can have sent changes nothing."""
     node = harness()
     frames = {
         "gap before": (frame(3, 1),),
@@ -128,7 +127,7 @@ def test_malformed_messages_are_dropped_and_counted(case, harness, frame):
 
 
 def test_a_heartbeat_is_answered_when_the_term_is_durable(harness):
-    """It commits what the leader knows that this node has."""
+    """A heartbeat advances the commit index, but its response waits for a durable term."""
     node = harness()
     out = node.hear(2, 3, Heartbeat(4, 1))
     assert out.messages == []
@@ -140,7 +139,7 @@ def test_a_heartbeat_is_answered_when_the_term_is_durable(harness):
 
 
 def test_a_leader_of_an_older_term_is_told(harness):
-    """Every kind of message that only a leader or a candidate sends is answered with the term."""
+    """Requests from an older term get a TermNotice, and responses from one get nothing."""
     node = harness(term=5)
     for body in (append(LogId(0, 0)), Heartbeat(1, 0)):
         node.hear(2, 4, body)
@@ -151,7 +150,7 @@ def test_a_leader_of_an_older_term_is_told(harness):
 
 
 def test_two_leaders_of_one_term_stop_the_node(harness):
-    """Election safety is broken somewhere; nobody may go on counting on it."""
+    """A second leader in the same term violates election safety and stops the node."""
     node = harness()
     node.hear(2, 1, Heartbeat(1, 0))
     with pytest.raises(
@@ -161,7 +160,7 @@ def test_two_leaders_of_one_term_stop_the_node(harness):
 
 
 def test_a_timer_that_is_noticed_much_too_late_waits_once_more(harness):
-    """The process stood still: what piled up is heard first. The second alarm counts."""
+    """After a process pause, a follower waits one more timeout before it campaigns."""
     node = harness()
     node.tick(node.core.next_deadline + 200)
     assert node.core.role is RaftRole.FOLLOWER
@@ -182,14 +181,14 @@ def test_a_heartbeat_in_the_inbox_beats_the_timer(harness):
 
 
 class TestEmptyNode:
-    """A node without configuration waits for a leader and takes what it sends."""
+    """A node without a configuration waits for a leader and accepts its entries."""
 
     @pytest.fixture
     def empty(self, harness):
         return harness(loaded=LoadedState())
 
     def test_it_does_not_campaign(self, empty):
-        """When its patience ends it has no deadline any more."""
+        """An empty node clears its deadline when its election timeout expires."""
         empty.expire()
         assert empty.core.role is RaftRole.FOLLOWER
         assert empty.core.next_deadline is None
@@ -197,7 +196,7 @@ class TestEmptyNode:
         assert empty.core.role is RaftRole.FOLLOWER
 
     def test_it_learns_the_configuration_by_appending_it(self, empty, membership):
-        """From then on it is a voter with a timer; cut off again, it is not."""
+        """An empty node becomes a voter by appending a configuration, until that is truncated."""
         config = Frame.build(1, 1, 0, EntryKind.CONFIG, [membership(3).encode()])
         empty.hear(2, 1, append(LogId(0, 0), config))
         assert empty.core.membership == membership(3)
@@ -209,7 +208,7 @@ class TestEmptyNode:
         assert empty.core.role is RaftRole.FOLLOWER
 
     def test_a_lost_configuration_stops_the_timer(self, empty, membership):
-        """A deadline that was set as a voter does not make a stranger campaign."""
+        """A timer that was set as a voter does not make a non-member campaign."""
         config = Frame.build(1, 1, 0, EntryKind.CONFIG, [membership(3).encode()])
         empty.hear(2, 1, append(LogId(0, 0), config))
         empty.core._replica.configurations.truncate_from(1)
@@ -219,13 +218,13 @@ class TestEmptyNode:
 
 
 class TestSnapshot:
-    """A received snapshot takes the place of the log up to it."""
+    """A received snapshot replaces the log up to its index."""
 
     def meta(self, index, term, membership):
         return SnapshotMeta(index, term, 50, membership(3))
 
     def test_it_replaces_a_log_that_lacks_its_entry(self, stale, membership, frame):
-        """In one write; when that is durable, the state machine is restored, then all goes on."""
+        """The log is replaced in one write, and the state is restored once that is durable."""
         meta = self.meta(20, 4, membership)
         out = stale.hear(2, 5, InstallSnapshot(7, meta))
         assert stale.core.snapshot == meta
@@ -243,7 +242,7 @@ class TestSnapshot:
         assert stale.core.applied_index == 20
 
     def test_one_that_ends_within_the_log_only_commits(self, stale, membership):
-        """The entry is there in the same term, so all before it is equal, and nothing is lost."""
+        """A snapshot whose last entry is already in the log only advances the commit index."""
         out = stale.hear(2, 5, InstallSnapshot(7, self.meta(9, 3, membership)))
         assert (out.write, out.install, out.apply) == (None, None, (1, 9))
         assert stale.core.snapshot is None
@@ -251,13 +250,12 @@ class TestSnapshot:
         assert stale.bodies() == [AppendAck(7, 9)]
 
     def test_it_drops_a_suffix_of_another_history(self, stale, membership):
-        """The entry is there in another term: nothing behind it can be trusted."""
+        """A snapshot that conflicts with the log discards the entries after it."""
         stale.hear(2, 5, InstallSnapshot(7, self.meta(9, 4, membership)))
         assert stale.core.last_id == (9, 4)
         assert stale.core.term_at(10) is None
 
     def test_an_old_one_is_answered_with_the_commit_index(self, stale, membership):
-        """It brings nothing new."""
         stale.hear(2, 5, append(LogId(7, 2), commit=7))
         stale.bodies()
         out = stale.hear(2, 5, InstallSnapshot(7, self.meta(6, 2, membership)))

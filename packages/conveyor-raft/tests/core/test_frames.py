@@ -20,7 +20,7 @@ numbers = st.integers(1, 2**62)
 
 @given(numbers, numbers, numbers, st.sampled_from(EntryKind), payload_lists)
 def test_a_frame_survives_its_encoding(first, term, timestamp_ms, kind, payloads):
-    """Everything that was put in comes out, and the bytes are the same again."""
+    """Decoding returns an equal frame with the same entries."""
     frame = Frame.build(first, term, timestamp_ms, kind, payloads)
     decoded = Frame.decode(frame.data)
     assert decoded == frame
@@ -35,7 +35,7 @@ def test_a_frame_survives_its_encoding(first, term, timestamp_ms, kind, payloads
 
 @given(payload_lists, st.data())
 def test_a_slice_is_the_frame_of_its_entries(payloads, data):
-    """Cutting bytes equals building anew; the whole is not copied."""
+    """A slice equals a frame built from its entries, and a full slice is not a copy."""
     frame = Frame.build(5, 2, 9, EntryKind.COMMAND, payloads)
     first = data.draw(st.integers(5, frame.last_index))
     last = data.draw(st.integers(first, frame.last_index))
@@ -46,14 +46,13 @@ def test_a_slice_is_the_frame_of_its_entries(payloads, data):
 
 @pytest.mark.parametrize(("first", "last"), [(4, 6), (5, 8), (7, 6)])
 def test_a_slice_stays_within_its_frame(first, last):
-    """Asking for more than there is is a mistake of the caller."""
     frame = Frame.build(5, 2, 9, EntryKind.COMMAND, [b"a", b"b", b"c"])
     with pytest.raises(ValueError, match="is not within"):
         frame.slice(first, last)
 
 
 def test_a_frame_holds_something():
-    """An empty frame has no last entry."""
+    """An empty frame is rejected."""
     with pytest.raises(ValueError, match="at least one entry"):
         Frame.build(1, 1, 0, EntryKind.NOOP, [])
 
@@ -67,7 +66,7 @@ def test_frames_stand_one_after_the_other(lists):
 
 @given(payload_lists, st.data())
 def test_every_single_damage_is_noticed(payloads, data):
-    """One flipped bit anywhere, or a lost end: never a frame, always `Corrupt`."""
+    """Any flipped bit or truncation raises `Corrupt`."""
     good = Frame.build(7, 3, 11, EntryKind.COMMAND, payloads).data
     bit = data.draw(st.integers(0, 8 * len(good) - 1))
     bad = bytearray(good)
@@ -95,7 +94,7 @@ def _with_crc(data: bytes) -> bytes:
     [(8, 9, "version 9"), (10, 7, "kind 7"), (40, 1, "do not add up")],
 )
 def test_a_sound_frame_of_another_release_is_refused_with_the_remedy(offset, value, words):
-    """A checksum proves that the bytes arrived, not that this release understands them."""
+    """A frame with a valid checksum is still rejected if this release cannot parse it."""
     data = bytearray(Frame.build(1, 1, 0, EntryKind.COMMAND, [b"ab", b"c"]).data)
     data[offset] = value
     with pytest.raises(Corrupt, match=words):

@@ -12,7 +12,7 @@ OLD, NEW = LogId(5, 1), LogId(9, 2)
 
 @given(st.lists(st.tuples(st.integers(0, 40), st.integers(0, 15)), max_size=40))
 def test_whatever_arrives_only_the_whole_is_handed_over(pieces):
-    """Lost, repeated, overlapping and late pieces: what is here is always a true beginning."""
+    """Lost, repeated, overlapping and late pieces always leave a correct prefix."""
     incoming, name, have = Incoming(MemoryPieces), name_of(OLD, DATA), 0
     for offset, length in pieces:
         piece = DATA[offset : offset + length]
@@ -28,7 +28,7 @@ def test_whatever_arrives_only_the_whole_is_handed_over(pieces):
 
 
 def test_a_piece_behind_a_hole_is_dropped():
-    """The stream goes on where it broke; a piece that overlaps adds what is new in it."""
+    """A piece after a gap is dropped, and an overlapping piece adds its new bytes."""
     incoming, name = Incoming(MemoryPieces), name_of(OLD, DATA)
     assert incoming.add(name, 0, DATA[:7]) == 7
     assert incoming.add(name, 20, DATA[20:]) == 7
@@ -38,7 +38,7 @@ def test_a_piece_behind_a_hole_is_dropped():
 
 
 def test_who_begins_last_takes_the_place():
-    """Even with an older snapshot: the sender of the newer one may be gone for ever."""
+    """The latest transfer wins even if its snapshot is older, as the other sender may be gone."""
     incoming = Incoming(MemoryPieces)
     old, new = name_of(OLD, DATA), name_of(NEW, DATA[::-1])
     assert incoming.add(new, 0, DATA[::-1][:10]) == 10
@@ -52,7 +52,7 @@ def test_who_begins_last_takes_the_place():
 
 
 def test_another_leader_goes_on_with_the_same_bytes():
-    """The name says what the bytes are, not who sends them; other bytes are another snapshot."""
+    """A snapshot is identified by its content, so another leader can resume the transfer."""
     incoming = Incoming(MemoryPieces)
     incoming.add(name_of(OLD, DATA), 0, DATA[:25])
     assert incoming.offset(name_of(OLD, bytes(DATA))) == 25
@@ -60,7 +60,7 @@ def test_another_leader_goes_on_with_the_same_bytes():
 
 
 def test_a_damaged_snapshot_is_forgotten():
-    """A flipped bit shows in the digest; the transfer begins again, and a longer one never ends."""
+    """A snapshot with a wrong digest or length is discarded, and the transfer restarts."""
     incoming, name = Incoming(MemoryPieces), name_of(OLD, DATA)
     incoming.add(name, 0, b"\xff" + DATA[1:])
     with pytest.raises(Corrupt, match="damaged"):
@@ -72,7 +72,6 @@ def test_a_damaged_snapshot_is_forgotten():
 
 
 def test_an_empty_snapshot_is_whole_at_once():
-    """Nothing has to arrive of it but its name."""
     name = name_of(OLD, b"")
     assert isinstance(name, SnapshotName)
     incoming = Incoming(MemoryPieces)
@@ -81,7 +80,7 @@ def test_an_empty_snapshot_is_whole_at_once():
 
 
 class Full(MemoryPieces):
-    """There is room for ten bytes."""
+    """Storage with room for ten bytes."""
 
     discarded = 0
 
@@ -95,7 +94,7 @@ class Full(MemoryPieces):
 
 
 def test_no_room_forgets_the_snapshot():
-    """The error goes on, what was kept is let go, and the next attempt begins anew."""
+    """A full disk raises its error and discards the partial snapshot."""
     incoming, name = Incoming(Full), name_of(OLD, DATA)
     assert incoming.add(name, 0, DATA[:8]) == 8
     with pytest.raises(OSError, match="no space"):
@@ -106,7 +105,7 @@ def test_no_room_forgets_the_snapshot():
 
 
 def test_whoever_is_displaced_gives_its_room_back():
-    """The half of an older snapshot does not stay on the disk for ever."""
+    """A superseded partial snapshot is deleted."""
     Full.discarded = 0
     incoming = Incoming(Full)
     incoming.add(name_of(OLD, DATA), 0, DATA[:5])

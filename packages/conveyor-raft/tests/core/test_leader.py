@@ -15,7 +15,7 @@ from conveyor_raft.errors import PayloadTooLarge
 
 @pytest.fixture
 def leader(harness):
-    """Leads term 2 of three; its own entry of the term, at index 2, is durable and committed."""
+    """The leader of term 2 among three nodes, with its no-op at index 2 committed."""
     node = harness()
     node.lead()
     node.flush()
@@ -27,7 +27,7 @@ def leader(harness):
 
 
 def test_it_begins_with_an_entry_of_its_own_term(harness):
-    """Nothing of the past could be committed without one."""
+    """A new leader appends a no-op, without which it could not commit earlier entries."""
     node = harness()
     node.lead()
     assert node.core.last_id == (2, 2)
@@ -39,7 +39,7 @@ def test_it_begins_with_an_entry_of_its_own_term(harness):
 
 
 def test_entries_leave_while_the_own_disk_writes(leader):
-    """Own copy and one other: committed when both are durable, whichever comes last."""
+    """Entries are sent during the leader's own write, which counts only once it is durable."""
     answer = leader.core.propose([b"a", b"b"], wall_ms=10, token=1)
     assert answer == Proposed(3, 4, 2)
     out = leader.take()
@@ -54,7 +54,7 @@ def test_entries_leave_while_the_own_disk_writes(leader):
 
 
 def test_two_followers_suffice(leader):
-    """The quorum need not contain the leader's own disk; but it applies only what it has."""
+    """Two followers can commit an entry, but the leader applies it only after its own write."""
     leader.core.propose([b"a"], wall_ms=0, token=1)
     leader.take()
     leader.hear(2, 2, AppendAck(1, 3))
@@ -76,7 +76,7 @@ def test_old_entries_are_not_committed_by_counting(harness, frame):
 
 
 def test_a_proposal_is_one_frame_where_it_fits(leader, harness):
-    """Otherwise as few as the limit on a batch allows; a larger payload travels alone."""
+    """A proposal is split into as few frames as the batch limit allows."""
     leader.core.propose([b"x"] * 100, wall_ms=0, token=1)
     assert len(leader.take().write.frames) == 1
     node = harness(max_batch_bytes=100)
@@ -88,7 +88,7 @@ def test_a_proposal_is_one_frame_where_it_fits(leader, harness):
 
 
 def test_timestamps_never_decrease(leader):
-    """Time goes on as it really does, whatever the wall clock says; one call, one timestamp."""
+    """Timestamps follow elapsed time despite clock jumps, and a proposal has one timestamp."""
     for wall_ms in (100, 50, 3_600_000):
         leader.core.propose([b"a", b"b"], wall_ms=wall_ms, token=wall_ms)
         leader.tick(10)
@@ -96,7 +96,7 @@ def test_timestamps_never_decrease(leader):
 
 
 def test_what_cannot_be_accepted_is_refused_at_once(harness):
-    """Too much on its way, not the leader, too large, nothing at all."""
+    """A non-leader, a full pipeline, and oversized or empty proposals are rejected at once."""
     node = harness(max_uncommitted_entries=3, max_payload_bytes=10)
     assert isinstance(node.core.propose([b"a"], wall_ms=0, token=1), Refused)
     node.lead()
@@ -112,7 +112,7 @@ def test_what_cannot_be_accepted_is_refused_at_once(harness):
 
 
 def test_bytes_bound_what_is_on_its_way(harness):
-    """An idle way takes one proposal of any size."""
+    """Uncommitted bytes are limited, but an idle leader accepts one proposal of any size."""
     node = harness(1, max_uncommitted_bytes=200)
     node.take()
     node.flush()
@@ -125,7 +125,7 @@ def test_bytes_bound_what_is_on_its_way(harness):
 
 
 def test_heartbeats_carry_no_more_than_the_receiver_has(leader):
-    """A follower never commits what it has not proved."""
+    """A heartbeat's commit index never exceeds the follower's match index."""
     leader.core.propose([b"a"], wall_ms=0, token=1)
     leader.take()
     leader.flush()
@@ -138,7 +138,7 @@ def test_heartbeats_carry_no_more_than_the_receiver_has(leader):
 
 
 def test_the_window_bounds_what_is_unanswered(leader):
-    """Full, it waits; an acknowledgement frees it; everything that gathered leaves together."""
+    """A full window blocks sending until an acknowledgement releases the queued entries."""
     for token in range(10):
         leader.core.propose([b"x"], wall_ms=0, token=token)
         leader.take()
@@ -149,18 +149,18 @@ def test_the_window_bounds_what_is_unanswered(leader):
 
 
 def test_lost_messages_are_noticed_by_the_next_heartbeat(leader):
-    """An empty message behind the last one meets a conflict, and the stream begins anew."""
+    """An empty AppendEntries reveals a lost message, and replication restarts from there."""
     leader.core.propose([b"x"], wall_ms=0, token=1)
     leader.take()
     leader.bodies()
     leader.hear(2, 2, HeartbeatReply(1))
-    assert leader.bodies(2) == []  # the message has only just left
+    assert leader.bodies(2) == []  # The message was only just sent.
     leader.tick(leader.core.next_deadline - leader.now_ms)
     leader.bodies()
     leader.hear(2, 2, HeartbeatReply(1, 1))
     assert leader.bodies(2) == [AppendEntries(1, LogId(3, 2), 2, ())]
     leader.hear(2, 2, HeartbeatReply(1, 1))
-    assert leader.bodies(2) == []  # one question for each interval, however many answers come
+    assert leader.bodies(2) == []  # There is one probe per interval.
     leader.hear(2, 2, AppendConflict(1, 3, 0, 3))
     (again,) = leader.bodies(2)
     assert (again.prev, len(again.frames)) == ((2, 2), 1)
@@ -171,7 +171,7 @@ def test_lost_messages_are_noticed_by_the_next_heartbeat(leader):
 
 
 def test_answers_of_another_stream_are_dropped(leader):
-    """A session number that was never given out, or one of another follower."""
+    """Responses with an unknown session, or another follower's, are dropped."""
     leader.core.propose([b"x"], wall_ms=0, token=1)
     leader.take()
     leader.flush()
@@ -184,7 +184,7 @@ def test_answers_of_another_stream_are_dropped(leader):
 
 
 def test_an_acknowledgement_of_more_than_there_is_counts_for_nothing(leader):
-    """No follower can have proved what was never sent."""
+    """An acknowledgement beyond the end of the log is dropped as malformed."""
     leader.core.propose([b"x"], wall_ms=0, token=1)
     leader.take()
     leader.flush()
@@ -194,7 +194,7 @@ def test_an_acknowledgement_of_more_than_there_is_counts_for_nothing(leader):
 
 
 def test_a_divergent_log_is_met_in_few_round_trips(harness, frame):
-    """A thousand entries over five terms: one message for each term, not for each entry."""
+    """Backtracking takes one round trip per term, not one per entry."""
     node = harness(frames=[frame(2, 1, "a"), frame(3, 9, *["x"] * 1500)])
     stale = [frame(3 + 200 * step, 2 + step, *["y"] * 200) for step in range(5)]
     follower = harness(node_id=2, frames=[frame(2, 1, "a"), *stale])
@@ -212,7 +212,7 @@ def test_a_divergent_log_is_met_in_few_round_trips(harness, frame):
 
 
 def test_the_loss_of_office_ends_what_is_not_committed(leader):
-    """Committed proposals go on to be applied; the others are unknown, at once."""
+    """On losing leadership, committed proposals are applied and the others become Unknown."""
     leader.core.propose([b"a"], wall_ms=0, token=1)
     leader.take()
     leader.flush()
@@ -227,7 +227,7 @@ def test_the_loss_of_office_ends_what_is_not_committed(leader):
 
 
 def test_connection_hints_only_change_when_to_try(leader):
-    """Down: look again from what is proved; up: do not wait for the next heartbeat."""
+    """A disconnect restarts probing at the match index, and a reconnect sends at once."""
     leader.core.propose([b"a"], wall_ms=0, token=1)
     leader.take()
     leader.bodies()
@@ -245,7 +245,7 @@ def test_connection_hints_only_change_when_to_try(leader):
 
 
 class TestSnapshot:
-    """A follower that needs what is gone is offered the snapshot."""
+    """A follower that needs compacted entries is sent the snapshot."""
 
     @pytest.fixture
     def compacted(self, harness):
@@ -270,7 +270,7 @@ class TestSnapshot:
         return (out.send_snapshot or node.outputs[-2].send_snapshot)[0]
 
     def test_it_is_offered_once(self, compacted):
-        """Heartbeats go on; nothing else is sent until the stream has ended."""
+        """While a snapshot is in flight, the follower is sent only heartbeats."""
         send = self.offer(compacted)
         assert (send.peer, send.meta, send.session) == (3, compacted.core.snapshot, 2)
         assert send.message.body == InstallSnapshot(2, send.meta)
@@ -283,8 +283,7 @@ class TestSnapshot:
         assert compacted.bodies(3) == [Heartbeat(2, 0, 1)]
 
     def test_delivered_it_is_followed_by_entries(self, compacted):
-        """The search goes on behind it; the late proof is welcome before or after. Until it comes
-        nothing is counted: what was delivered is not durable yet."""
+        """Probing resumes after a delivered snapshot, which counts only once acknowledged."""
         send = self.offer(compacted)
         compacted.core.on_snapshot_sent(3, send.session, delivered=True)
         assert compacted.core.progress[3].match == 0
@@ -295,7 +294,7 @@ class TestSnapshot:
         assert compacted.core.progress[3].match == 4
 
     def test_a_broken_stream_is_tried_again(self, compacted):
-        """After the next sign of life; reports of another stream change nothing."""
+        """A failed snapshot is resent after the follower's next response."""
         send = self.offer(compacted)
         compacted.core.on_snapshot_sent(3, 99, delivered=False)
         compacted.core.on_snapshot_sent(9, send.session, delivered=False)
@@ -306,7 +305,7 @@ class TestSnapshot:
         assert [again.peer for again in out.send_snapshot] == [3]
 
     def test_a_proof_that_came_first_makes_the_report_stale(self, compacted):
-        """The follower installed and acknowledged before the stream's end was noticed."""
+        """An acknowledgement that precedes the delivery report makes the report stale."""
         send = self.offer(compacted)
         compacted.hear(3, 2, AppendAck(2, 4))
         compacted.core.on_snapshot_sent(3, send.session, delivered=True)

@@ -16,7 +16,7 @@ def load(*frames, snapshot=None, term=9):
 
 
 def test_all_members_write_the_same_first_state(membership):
-    """One CONFIG entry at index 1 of term 1, byte for byte."""
+    """All members write an identical CONFIG entry at index 1 of term 1."""
     one, other = first_state(membership(3)), first_state(membership(3))
     assert one == other
     assert one.hard_state == (1, None)
@@ -24,12 +24,11 @@ def test_all_members_write_the_same_first_state(membership):
 
 
 def test_an_empty_disk_is_an_empty_log():
-    """A node without configuration begins with nothing."""
     assert retained_log(LoadedState()).last_id == (0, 0)
 
 
 def test_the_log_continues_the_snapshot(frame, snapshot):
-    """Exactly behind it, or with a trail before it; the trail's first entry gives the base."""
+    """The log may start right after the snapshot, or with trailing entries before it."""
     exact = retained_log(load(frame(6, 2, "a", "b"), snapshot=snapshot(5, 2)))
     assert (exact.base, exact.last_id) == ((5, 2), (7, 2))
     trail = retained_log(load(frame(3, 1, "a", "b"), frame(5, 2, "c"), snapshot=snapshot(5, 2)))
@@ -41,13 +40,13 @@ def test_the_log_continues_the_snapshot(frame, snapshot):
 
 
 def test_a_snapshot_may_stand_alone(snapshot):
-    """Everything was compacted, or the snapshot was received."""
+    """A snapshot without any log entries loads."""
     log = retained_log(load(snapshot=snapshot(5, 2)))
     assert (log.base, log.last_id) == ((5, 2), (5, 2))
 
 
 def test_contradictions_are_corrupt(frame, snapshot):
-    """A lost end, a gap, a hole, another entry under the snapshot, a vote older than the log."""
+    """Stored state with gaps, conflicting terms or a stale hard state raises Corrupt."""
     for bad, words in (
         (load(frame(1, 1, "a", "b"), snapshot=snapshot(5, 2)), "its end was lost"),
         (load(frame(7, 2), snapshot=snapshot(5, 2)), "entries are missing"),

@@ -11,7 +11,7 @@ from conveyor_raft.errors import InvariantViolation
 
 
 def build(terms: list[tuple[int, int]], base: LogId) -> tuple[RaftLog, dict[int, int]]:
-    """A log of frames (term step, count), and the same as a plain index-to-term dict."""
+    """Return a log of (term step, count) frames, and its index-to-term model."""
     log, model = RaftLog(base), {}
     term = max(1, base.term)
     for step, count in terms:
@@ -56,13 +56,13 @@ def check(log: RaftLog, model: dict[int, int]) -> None:
 
 @given(logs)
 def test_the_log_is_a_list_of_entries(built):
-    """Term runs and frames say the same as a plain list."""
+    """Term runs and frames agree with a plain list."""
     check(*built)
 
 
 @given(logs, st.data())
 def test_truncation_cuts_frames_and_runs_alike(built, data):
-    """Whatever index it cuts at, the rest is what a plain list keeps, and the log goes on."""
+    """Truncation at any index matches a plain list, and appending continues from there."""
     log, model = built
     if log.last_index == log.base.index:
         return
@@ -76,7 +76,7 @@ def test_truncation_cuts_frames_and_runs_alike(built, data):
 
 @given(logs, st.data())
 def test_compaction_keeps_whole_frames(built, data):
-    """Never more goes than was asked for; the entry before the first keeps its term."""
+    """Compaction removes only whole frames, never past the index, and keeps the base term."""
     log, model = built
     through = data.draw(st.integers(log.base.index, log.last_index + 1))
     ends = [log.base.index, *(f.last_index for f in log.frames(log.first_index, log.last_index))]
@@ -97,7 +97,7 @@ STEPS = st.lists(
 
 @given(STEPS)
 def test_any_course_of_events_leaves_what_a_list_would(steps):
-    """Appended, cut and compacted in any order: entries, terms, runs and bytes are the list's."""
+    """Any sequence of appends, truncations and compactions matches a plain list."""
     log, model, term = RaftLog(), {}, 1
     for kind, number, count in steps:
         if kind == "append":
@@ -119,7 +119,7 @@ def test_any_course_of_events_leaves_what_a_list_would(steps):
 
 @given(logs, logs)
 def test_what_a_frame_adds_is_found_without_looking_at_entries(ours, theirs):
-    """The first index that the log lacks or has in another term, against entry by entry."""
+    """`first_missing` agrees with an entry-by-entry comparison."""
     log, model = ours
     other, _ = theirs
     for frame in other.frames(other.first_index, other.last_index):
@@ -133,7 +133,7 @@ def test_what_a_frame_adds_is_found_without_looking_at_entries(ours, theirs):
 
 @given(logs, st.data())
 def test_a_batch_keeps_to_its_bytes_but_is_never_empty(built, data):
-    """`max_bytes` cuts behind a frame; a single larger one still comes."""
+    """`max_bytes` cuts at a frame boundary, but at least one frame is returned."""
     log, _ = built
     if log.last_index == log.base.index:
         return
@@ -146,7 +146,7 @@ def test_a_batch_keeps_to_its_bytes_but_is_never_empty(built, data):
 
 
 def test_the_log_refuses_what_does_not_continue_it():
-    """A gap, an overlap or an older term is a broken rule, not an input."""
+    """A gap, an overlap or an older term raises InvariantViolation."""
     log, _ = build([(1, 3)], LogId(0, 0))
     for first, term in ((3, 2), (5, 2), (4, 1)):
         with pytest.raises(InvariantViolation, match="does not continue"):

@@ -1,4 +1,4 @@
-"""Time passes in the log as it really does, whatever the wall clocks say."""
+"""Log timestamps follow elapsed time, whatever the wall clocks say."""
 
 import pytest
 
@@ -9,16 +9,16 @@ T = 1_700_000_000_000
 
 
 def test_a_node_that_knows_nothing_believes_its_wall_clock_once():
-    """After all nodes were down, nothing else says for how long."""
+    """A node with no time reference, as after a full outage, trusts its wall clock once."""
     time = LogTime()
-    assert time.stamp(T, 5, 0) == T  # the entry that begins a term
+    assert time.stamp(T, 5, 0) == T  # This entry starts the term.
     assert time.stamp(T, 10, T + HOUR_MS) == T + HOUR_MS
     assert time.stamp(T, 20, T + 9 * HOUR_MS) == T + HOUR_MS + 10 + 1
 
 
 @pytest.mark.parametrize("error_ms", [HOUR_MS, -HOUR_MS, 30 * 24 * HOUR_MS])
 def test_a_new_leader_with_a_wrong_clock_neither_jumps_nor_freezes(error_ms):
-    """It goes on from when it got the newest command; a minute is a minute, within a tenth."""
+    """A new leader continues from its last command's time and corrects by at most 10%."""
     time = LogTime()
     time.follow(T, 1_000)
     stamps = [time.stamp(T, now, T + now - 1_000 + error_ms) for now in range(1_000, 61_001, 7)]
@@ -30,7 +30,7 @@ def test_a_new_leader_with_a_wrong_clock_neither_jumps_nor_freezes(error_ms):
 
 
 def test_the_time_of_an_idle_log_goes_on():
-    """A command after an hour without any is an hour later, on whichever node."""
+    """Log time advances while no commands arrive."""
     time = LogTime()
     time.follow(T, 0)
     assert time.stamp(T, HOUR_MS, 0) == T + HOUR_MS
@@ -38,7 +38,7 @@ def test_the_time_of_an_idle_log_goes_on():
 
 
 def test_a_log_that_is_ahead_does_not_stand_still():
-    """Its newest entry is of a leader whose clock was ahead; from there time goes on."""
+    """Log time keeps advancing when it is ahead of the wall clock."""
     time = LogTime()
     assert time.stamp(T + HOUR_MS, 0, T) == T + HOUR_MS
     assert time.stamp(T + HOUR_MS, 1_000, T + 1_000) == T + HOUR_MS + 900

@@ -20,7 +20,7 @@ memberships = st.lists(members, min_size=1, max_size=7, unique_by=lambda m: m.no
 
 @given(memberships, st.randoms())
 def test_equal_memberships_are_equal_bytes(membership, shuffler):
-    """Every node of a new cluster encodes the first entry itself, in any order of its peers."""
+    """The encoding is independent of member order, as each node builds the first entry."""
     shuffled = list(membership.members)
     shuffler.shuffle(shuffled)
     again = Membership(tuple(shuffled))
@@ -31,7 +31,7 @@ def test_equal_memberships_are_equal_bytes(membership, shuffler):
 
 @given(memberships, st.data())
 def test_a_damaged_membership_is_corrupt(membership, data):
-    """No cut-off payload is taken for a smaller cluster."""
+    """A truncated, extended or unknown encoding raises Corrupt."""
     encoded = membership.encode()
     cut = data.draw(st.integers(0, len(encoded) - 1))
     for bad in (encoded[:cut], encoded + b"x", b"\x09" + encoded[1:]):
@@ -40,7 +40,7 @@ def test_a_damaged_membership_is_corrupt(membership, data):
 
 
 def test_a_membership_can_decide(membership):
-    """Members are found by id; nobody or somebody twice is refused."""
+    """Members are found by ID, and empty memberships and duplicate IDs are rejected."""
     three = membership(3)
     assert three.voters == (1, 2, 3)
     assert three.get(2).raft_address == "node-2:1"
@@ -51,7 +51,7 @@ def test_a_membership_can_decide(membership):
 
 
 def test_the_history_rolls_back(membership):
-    """A truncated configuration gives way to the one before it; a compacted one stays in force."""
+    """Truncation restores the previous configuration, and compaction keeps the active one."""
     one, two, three = (membership(n) for n in (1, 2, 3))
     history = MembershipHistory([(1, one)])
     history.append(5, two)

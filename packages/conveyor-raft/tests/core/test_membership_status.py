@@ -1,4 +1,4 @@
-"""What a node is to its cluster, and how it learns that it is nothing more."""
+"""A node's standing in its cluster, and how it learns that it was removed."""
 
 from dataclasses import replace
 
@@ -31,12 +31,12 @@ from conveyor_raft.core.types import (
 
 
 def members(*ids, learners=()):
-    """These nodes, some of them learners."""
+    """Return a membership of these nodes."""
     return Membership(tuple(Member(n, f"node-{n}:1") for n in ids), learners)
 
 
 def config(index, term, membership):
-    """The entry that brings a configuration."""
+    """Return the log entry for a configuration."""
     membership = replace(membership, version=LogId(index, term))
     return Frame.build(index, term, 0, EntryKind.CONFIG, [membership.encode()])
 
@@ -53,7 +53,7 @@ def third(harness):
 
 @pytest.fixture
 def first(harness):
-    """Node 1 of three, whose committed configuration is without node 3."""
+    """A builder for node 1, whose committed configuration excludes node 3."""
 
     def build(*, commit=2, **options):
         node = harness(frames=[config(2, 1, members(1, 2))], term=2, **options)
@@ -72,7 +72,7 @@ def reads(node):
 
 class TestStanding:
     def test_by_its_own_log(self, third):
-        """A voter until its removal is committed, then removed; a learner when it is added so."""
+        """A node is a voter until its removal commits, and a learner once re-added as one."""
         assert third.core.standing is Standing.VOTER
         third.hear(1, 2, AppendEntries(1, LogId(1, 1), 1, (config(2, 2, members(1, 2)),)))
         assert third.core.standing is Standing.VOTER
@@ -83,14 +83,14 @@ class TestStanding:
         assert out.standing is third.core.standing is Standing.LEARNER
 
     def test_a_new_node_is_a_stranger(self, harness):
-        """As long as no configuration names it, committed or not."""
+        """A node is a stranger until a configuration names it."""
         node = harness(loaded=LoadedState(), node_id=4)
         assert node.core.standing is Standing.STRANGER
         node.hear(1, 2, AppendEntries(1, LogId(0, 0), 1, first_state(members(1, 2, 3)).frames))
         assert node.core.standing is Standing.STRANGER
 
     def test_another_life_of_the_id_is_not_this_node(self, harness):
-        """A member record with another incarnation names somebody else."""
+        """A member with the same ID but another incarnation is a different node."""
         other = Membership((Member(1, "a:1", "", b"other"), Member(2, "b:1")))
         node = harness(loaded=LoadedState(HardState(1, None), None, first_state(other).frames))
         assert node.core.standing is Standing.STRANGER
@@ -110,7 +110,7 @@ class TestTelling:
     )
     @pytest.mark.parametrize("term", [1, 2, 9])
     def test_who_is_no_member_is_told_so(self, first, request_, term):
-        """Whatever it asks and in whatever term, which is not entered; nothing is written."""
+        """A non-member's request gets NotMember in any term, and changes neither term nor vote."""
         node = first()
         node.hear(3, term, request_)
         assert node.bodies() == [NotMember(LogId(2, 1))]
@@ -120,9 +120,9 @@ class TestTelling:
         assert [member.node_id for member in node.core.contacts] == [1, 2]
 
     def test_whichever_life_of_this_node_it_asks(self, first):
-        """It knows a former one, because it was away while this node lost its disk and came back.
+        """A removed node gets NotMember even if it addresses a former incarnation.
 
-        What is meant for that life, and is no question of this kind, is dropped as ever.
+        Other messages for that incarnation are still dropped.
         """
         node = first()
         node.hear(3, 2, PreVote(LogId(1, 1), 3, 1), to_incarnation=b"a former one")
@@ -133,7 +133,7 @@ class TestTelling:
         assert node.core.statistics()["foreign"] == 2
 
     def test_it_is_told_where_this_log_ends(self, first):
-        """A configuration of its own that is missing up to there was never committed."""
+        """NotMember carries the sender's last log ID."""
         node = first()
         frame = Frame.build(3, 2, 0, EntryKind.COMMAND, [b"x"])
         node.hear(2, 2, AppendEntries(1, LogId(2, 1), 2, (frame,)))
@@ -143,26 +143,25 @@ class TestTelling:
         assert node.bodies() == [NotMember(LogId(3, 2))]
 
     def test_not_before_that_is_committed(self, first):
-        """The configuration without it may still be cut off."""
+        """NotMember is not sent while the removal could still be truncated."""
         node = first(commit=1)
         node.hear(3, 2, PreVote(LogId(1, 1), 3, 1))
         assert node.bodies() == [PreVoteReply(granted=False, term=3, round=1)]
 
     def test_who_may_know_more_is_heard(self, first):
-        """A longer log may hold a configuration with its owner in it, who is needed then."""
+        """An unknown candidate with a longer log gets a vote, as that log may make it a member."""
         node = first()
         node.hear(3, 3, RequestVote(LogId(3, 1)))
         node.flush()
         assert node.bodies() == [VoteReply(granted=True)]
 
     def test_members_are_answered(self, first):
-        """Telling is for others."""
         node = first()
         node.hear(2, 2, PreVote(LogId(2, 1), 3, 1))
         assert node.bodies() == [PreVoteReply(granted=True, term=3, round=1)]
 
     def test_an_empty_node_tells_nobody_anything(self, harness):
-        """It does not know who belongs to the cluster."""
+        """A node without a configuration never sends NotMember."""
         node = harness(loaded=LoadedState(), node_id=4)
         node.hear(3, 2, PreVote(LogId(1, 1), 3, 1))
         assert not any(isinstance(body, NotMember) for body in node.bodies())
@@ -170,7 +169,7 @@ class TestTelling:
 
 class TestBeingTold:
     def test_it_campaigns_no_more(self, third):
-        """Not as long as nothing newer names it; it answers and replicates as ever."""
+        """After NotMember, a node stops campaigning until a newer configuration names it."""
         third.expire()
         assert third.core.role is RaftRole.PRE_CANDIDATE
         out = third.hear(1, 2, NotMember(LogId(5, 2)))
@@ -187,7 +186,7 @@ class TestBeingTold:
         assert third.core.standing is Standing.REMOVED
 
     def test_a_later_configuration_ends_it(self, third):
-        """It was added again, and hears of both in the wrong order."""
+        """A configuration that re-adds the node overrides an older NotMember."""
         third.hear(1, 2, NotMember(LogId(2, 2)))
         frames = (config(2, 2, members(1, 2)), config(3, 2, members(1, 2, 3)))
         third.hear(1, 2, AppendEntries(1, LogId(1, 1), 1, frames))
@@ -202,7 +201,7 @@ class TestBeingTold:
         assert third.core.role is RaftRole.PRE_CANDIDATE
 
     def test_the_newest_notice_counts(self, third):
-        """Removed, added and removed again: an older notice that comes late is no news."""
+        """A delayed older NotMember does not replace a newer one."""
         third.hear(1, 2, NotMember(LogId(5, 2)))
         third.hear(2, 2, NotMember(LogId(2, 2)))
         frames = (config(2, 2, members(1, 2)), config(3, 2, members(1, 2, 3)))
@@ -219,7 +218,7 @@ class TestBeingTold:
         ids=["its own removal", "another entry in its place", "one that nobody else has stored"],
     )
     def test_what_it_holds_is_no_objection_if_it_is_older(self, third, own, since):
-        """It does not know that its removal is committed, or holds what no later leader has."""
+        """NotMember overrides an older or uncommitted configuration in the node's own log."""
         third.hear(1, 2, AppendEntries(1, LogId(1, 1), 1, (own,)))
         third.flush()
         assert third.core.standing is Standing.VOTER
@@ -227,14 +226,14 @@ class TestBeingTold:
         assert third.core.standing is Standing.REMOVED
 
     def test_in_an_older_term_too(self, third):
-        """Without pre-votes it has entered many terms of which the cluster knows nothing."""
+        """NotMember is accepted from an older term, since the removed node's term may be ahead."""
         third.hear(1, 9, PreVoteReply(granted=False, term=3, round=0))
         assert third.core.term == 9
         third.hear(1, 2, NotMember(LogId(5, 2)))
         assert third.core.standing is Standing.REMOVED
 
     def test_by_whichever_life_of_a_member(self, harness):
-        """All whom it knew may have lost their disks; what is committed is true for all."""
+        """NotMember is accepted from any incarnation of a member, but not from another cluster."""
         lives = tuple(Member(n, f"node-{n}:1", "", b"" if n == 3 else b"%d" % n) for n in (1, 2, 3))
         known = first_state(Membership(lives)).frames
         loaded = LoadedState(HardState(1, None), None, known)
@@ -245,7 +244,7 @@ class TestBeingTold:
         assert node.core.standing is Standing.REMOVED
 
     def test_everybody_who_waits_is_told(self, third):
-        """Reads that wait for the leader, and those that wait for entries."""
+        """NotMember fails all pending reads."""
         third.core.read(token=1)
         third.take()
         request = third.bodies(1)[-1]
@@ -259,7 +258,7 @@ class TestBeingTold:
 
 
 class TestSilence:
-    """Who may not campaign follows nobody any more when its patience is at its end."""
+    """A node that cannot campaign forgets its leader when its election timeout expires."""
 
     @pytest.fixture
     def learner(self, harness):
@@ -273,7 +272,7 @@ class TestSilence:
         return node
 
     def test_reads_of_a_learner_end(self, learner):
-        """Nobody will confirm the one, nobody will send the entry that the other waits for."""
+        """A learner's pending reads fail when its leader falls silent."""
         learner.core.read(token=1)
         learner.take()
         request = learner.bodies(1)[-1]
@@ -290,7 +289,7 @@ class TestSilence:
         assert learner.core.read(token=3) is None
 
     def test_what_is_here_is_read(self, learner):
-        """A read whose entries are here and are being applied needs no leader any more."""
+        """A confirmed read whose entries are present completes without a leader."""
         learner.core.read(token=1)
         learner.take()
         request = learner.bodies(1)[-1]
@@ -302,7 +301,7 @@ class TestSilence:
         assert reads(learner) == [(1, ReadReady(1))]
 
     def test_reads_of_a_busy_node_end(self, harness):
-        """It leaves campaigning to others, and knows that it follows nobody."""
+        """A suspect node's reads fail at the election timeout although it does not campaign."""
         frames = first_state(members(1, 2, 3)).frames
         loaded = LoadedState(HardState(1, None), None, frames, suspect=True)
         node = harness(loaded=loaded)

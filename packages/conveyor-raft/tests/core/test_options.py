@@ -14,11 +14,10 @@ from conveyor_raft.core.options import CoreOptions
     ],
 )
 def test_what_the_algorithm_cannot_work_with_is_refused(changes, words):
-    """The message names the option."""
+    """An invalid option is rejected with a message that names it."""
     with pytest.raises(ValueError, match=words):
         CoreOptions(**changes)
 
 
 def test_no_trail_is_allowed():
-    """Zero is a bound like any other where it makes sense."""
     assert CoreOptions(snapshot_trailing_entries=0).snapshot_trailing_entries == 0

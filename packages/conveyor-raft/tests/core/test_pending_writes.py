@@ -10,7 +10,6 @@ from conveyor_raft.errors import InvariantViolation
 
 
 def test_nothing_pending_is_no_write():
-    """Nothing waits for a disk that has nothing to do."""
     ledger = PendingWrites(3)
     assert ledger.take_write(3) is None
     assert ledger.barrier() == ledger.term_barrier() == 0
@@ -18,7 +17,7 @@ def test_nothing_pending_is_no_write():
 
 
 def test_changes_gather_in_one_write(frame):
-    """The newest vote, all frames; a promise waits for the write that holds it, then no more."""
+    """Pending changes are combined in one write, for which dependent messages wait."""
     ledger = PendingWrites(0)
     ledger.set_hard_state(HardState(2, None))
     ledger.append(frame(1, 2))
@@ -34,7 +33,7 @@ def test_changes_gather_in_one_write(frame):
 
 
 def test_a_late_completion_speaks_of_its_own_entries(frame):
-    """The ABA rule: what replaced a cut entry is not durable because the cut one was written."""
+    """Completing the write of a truncated entry does not make its replacement durable."""
     ledger = PendingWrites(10)
     ledger.append(frame(11, 1, "a", "b"))
     ledger.take_write(12)
@@ -66,7 +65,7 @@ def test_completions_may_skip_and_repeat(frame):
 
 
 def test_what_never_reached_the_disk_needs_no_deletion(frame):
-    """Pending frames are cut in memory; the disk is told only of what it may hold."""
+    """Pending frames are truncated in memory, and the disk only for entries it may hold."""
     ledger = PendingWrites(5)
     ledger.append(frame(6, 1, "a", "b", "c"))
     ledger.truncate_from(8)
@@ -91,7 +90,7 @@ def test_an_installed_snapshot_drops_the_log(frame, membership):
 
 
 class Disk:
-    """Writes in the order in which they were handed out; each becomes durable whole."""
+    """A model disk that completes writes atomically and in order."""
 
     def __init__(self):
         self.entries = {}
@@ -122,8 +121,7 @@ STEPS = st.lists(
 
 @given(STEPS)
 def test_what_counts_as_durable_is_what_a_disk_holds(steps):
-    """Whatever is appended, cut off and written, and however late the reports come: the log and the
-    disk are equal up to the durable index, and up to their ends once everything is reported."""
+    """The log and the disk agree up to the durable index, however late completions arrive."""
     ledger, disk, log, serial = PendingWrites(0), Disk(), [], 0
     completed = 0
 

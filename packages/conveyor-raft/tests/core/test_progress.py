@@ -13,7 +13,7 @@ from conveyor_raft.errors import InvariantViolation
 
 
 def test_the_first_proof_ends_the_search():
-    """From probing to streaming, right behind what was proved."""
+    """The first acknowledgement switches from probing to replicating after the match index."""
     progress = Progress(1, 8)
     assert progress.acknowledge(5)
     assert isinstance(progress.state, Replicate)
@@ -24,7 +24,7 @@ def test_the_first_proof_ends_the_search():
 
 
 def test_a_rejection_leads_back_by_terms():
-    """Without entries of the follower's term: before all of it; with them: behind one's own."""
+    """A rejection skips the follower's whole term, or goes to the leader's last entry of it."""
     progress = Progress(1, 100)
     assert progress.backtrack(AppendConflict(1, 99, 4, 50), None)
     assert progress.next == 50
@@ -35,7 +35,7 @@ def test_a_rejection_leads_back_by_terms():
 
 
 def test_a_rejection_always_leads_back_but_never_below_a_proof():
-    """Each one moves the search, so it ends; what was proved stays proved."""
+    """Every rejection lowers `next`, but never to or below the match index."""
     progress = Progress(1, 100)
     progress.match = 20
     assert progress.backtrack(AppendConflict(1, 99, 4, 200), 150)
@@ -45,7 +45,7 @@ def test_a_rejection_always_leads_back_but_never_below_a_proof():
 
 
 def test_stale_rejections_change_nothing():
-    """Of a position already proved; of another probe than the one out; during a snapshot."""
+    """Rejections of matched entries, of other probes or during a snapshot are ignored."""
     progress = Progress(1, 10)
     assert not progress.backtrack(AppendConflict(1, 7, 0, 3), None)
     progress.acknowledge(9)
@@ -56,7 +56,7 @@ def test_stale_rejections_change_nothing():
 
 
 def test_a_snapshot_ends_with_the_proof_of_its_index():
-    """A proof below it is welcome, but the follower still lacks what is gone."""
+    """The snapshot state ends only when its index is acknowledged."""
     progress = Progress(1, 3)
     progress.state = Snapshot(20)
     assert progress.acknowledge(10)
@@ -67,7 +67,7 @@ def test_a_snapshot_ends_with_the_proof_of_its_index():
 
 
 def test_searching_again_goes_no_lower_than_the_proof():
-    """After a broken connection the search begins behind what is known."""
+    """After a disconnect, probing starts after the match index."""
     progress = Progress(1, 3)
     progress.acknowledge(10)
     progress.search(4, waiting=True)
@@ -77,7 +77,7 @@ def test_searching_again_goes_no_lower_than_the_proof():
 
 
 def test_a_contradiction_stops_the_node():
-    """`match < next <= last + 1`, whatever happens."""
+    """Violating `match < next <= last + 1` raises InvariantViolation."""
     progress = Progress(1, 5)
     progress.check(4)
     with pytest.raises(InvariantViolation, match="next 5"):
@@ -86,7 +86,7 @@ def test_a_contradiction_stops_the_node():
 
 @given(st.lists(st.tuples(st.booleans(), st.integers(1, 30), st.integers(0, 40)), max_size=60))
 def test_the_window_is_a_list(steps):
-    """Against a plain list: what is unanswered, how many bytes, and when it is full."""
+    """The in-flight window's contents, size and limits agree with a plain list."""
     options = CoreOptions(max_inflight_messages=3, max_inflight_bytes=50)
     replicate, model, last = Replicate(), deque(), 0
     for add, size, match in steps:
@@ -117,8 +117,7 @@ STEPS = st.lists(
 
 @given(STEPS, st.data())
 def test_whatever_a_follower_says_the_account_stays_whole(steps, data):
-    """Late, repeated and contradictory answers: `match` is the furthest proof and never goes back,
-    `match < next <= last + 1` always, and a rejection of what was proved changes nothing."""
+    """With any responses, `match` never decreases and `match < next <= last + 1` holds."""
     last, proved = 10, 0
     progress = Progress(1, 11)
     for kind, number in steps:
@@ -156,8 +155,7 @@ TERMS = st.lists(st.integers(0, 2), max_size=14)
     max_examples=60, suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None
 )
 def test_two_logs_are_met_where_they_part(harness, frame, common, ours, theirs):
-    """Any leader's log against any follower's: the search ends at their last common entry, needs
-    one question for each term in which they may differ and two more, and never counts too much."""
+    """Probing finds the last common entry, with one request per diverging term plus two."""
 
     def entries(steps, first, term):
         built = []
@@ -168,7 +166,7 @@ def test_two_logs_are_met_where_they_part(harness, frame, common, ours, theirs):
 
     shared = entries(common, 2, 1)
     end = shared[-1].last_id if shared else LogId(1, 1)
-    # Two leaders of different terms never write one term, so one has the odd terms from here on.
+    # Two leaders never write in the same term, so one log gets the odd terms from here on.
     mine = entries([2 * step for step in ours], end.index + 1, 2 * end.term + 2)
     other = entries([2 * step for step in theirs], end.index + 1, 2 * end.term + 1)
     follower = harness(frames=[*shared, *other], node_id=2)

@@ -11,7 +11,6 @@ def make() -> Proposals:
 
 
 def test_a_proposal_is_applied_with_its_last_entry():
-    """Half a batch is not an answer."""
     proposals = make()
     proposals.applied(2)
     assert proposals.finished == []
@@ -21,7 +20,7 @@ def test_a_proposal_is_applied_with_its_last_entry():
 
 
 def test_what_is_committed_survives_the_loss_of_office():
-    """The rest ends at once, each token once."""
+    """Committed proposals are still applied after a loss of leadership; others end at once."""
     proposals = make()
     proposals.abandon(4, "gone")
     assert proposals.finished == [(3, Unknown(5, 6, 2, "gone"))]
@@ -31,7 +30,6 @@ def test_what_is_committed_survives_the_loss_of_office():
 
 
 def test_a_batch_of_which_a_part_is_committed_is_unknown():
-    """Whether all of it takes effect is not known."""
     proposals = make()
     proposals.abandon(2, "gone")
     assert {type(outcome) for _, outcome in proposals.finished} == {Unknown}
@@ -39,7 +37,7 @@ def test_a_batch_of_which_a_part_is_committed_is_unknown():
 
 
 def test_a_snapshot_swallows_results():
-    """The entries took effect, but nobody saw their results here."""
+    """Proposals covered by an installed snapshot are Unknown, as their results were not seen."""
     proposals = make()
     proposals.skipped(4)
     assert [(token, type(outcome)) for token, outcome in proposals.finished] == [

@@ -7,7 +7,7 @@ from conveyor_raft.core.types import LogId, NodeId
 
 @pytest.fixture
 def leader(harness):
-    """Node 1 leads others that have the log up to entry 2; then it appends 20 entries alone."""
+    """A builder for a leader whose followers have entry 2 and lack 20 later entries."""
 
     def build(nodes=3, **options):
         limits = {"snapshot_trailing_entries": 3, "max_inflight_messages": 100, **options}
@@ -26,7 +26,7 @@ def leader(harness):
 
 
 def snapshot_at(one, index):
-    """Apply up to the index, and adopt a snapshot there; return how far the log is forgotten."""
+    """Apply and snapshot up to `index`, and return the last compacted index."""
     while one.core.applied_index < index:
         handed = max(out.apply[1] for out in one.outputs if out.apply is not None)
         one.core.on_applied(min(handed, index))
@@ -41,7 +41,7 @@ def acknowledge(one, peer, index):
 
 
 def test_a_slow_follower_that_is_alive_is_spared(leader):
-    """It gets the entries that it lacks, beyond the trail, instead of a snapshot."""
+    """Entries that a live follower lacks are kept beyond the trailing entries."""
     one = leader()
     acknowledge(one, 2, 20)
     acknowledge(one, 3, 5)
@@ -49,7 +49,7 @@ def test_a_slow_follower_that_is_alive_is_spared(leader):
 
 
 def test_a_silent_follower_holds_nothing_back(leader):
-    """Who has not answered for an election's time will get a snapshot."""
+    """A follower that is silent for an election timeout does not hold back compaction."""
     one = leader()
     acknowledge(one, 3, 5)
     for _ in range(8):
@@ -61,7 +61,7 @@ def test_a_silent_follower_holds_nothing_back(leader):
 
 @pytest.mark.parametrize("bound", [{"snapshot_spared_entries": 10}, {"snapshot_spared_bytes": 300}])
 def test_nobody_is_spared_beyond_the_bounds(leader, bound):
-    """Too many entries, or too many bytes: only the trail stays."""
+    """A follower that lags by too many entries or bytes does not hold back compaction."""
     one = leader(**bound)
     acknowledge(one, 2, 20)
     acknowledge(one, 3, 5)
@@ -69,7 +69,7 @@ def test_nobody_is_spared_beyond_the_bounds(leader, bound):
 
 
 def test_a_follower_that_is_close_leaves_the_trail_as_it_is(leader):
-    """Sparing never makes the trail shorter."""
+    """Sparing a follower never reduces the trailing entries."""
     one = leader()
     acknowledge(one, 2, 22)
     acknowledge(one, 3, 21)
@@ -77,13 +77,13 @@ def test_a_follower_that_is_close_leaves_the_trail_as_it_is(leader):
 
 
 def test_the_log_behind_a_snapshot_on_its_way_stays_until_a_deadline(leader):
-    """Whoever installs it needs what comes after it."""
+    """Entries after a snapshot in flight are kept for `snapshot_hold_ms`."""
     for hold_ms, base in ((60_000, 12), (1, 18)):
         one = leader(snapshot_hold_ms=hold_ms, snapshot_spared_entries=9)
         acknowledge(one, 2, 22)
         assert snapshot_at(one, 12) == 9
         one.hear(3, 2, AppendAck(one.core.progress[3].session, 2))
-        one.core.on_peer(NodeId(3), up=False)  # where it is, the log is gone: a snapshot is sent
+        one.core.on_peer(NodeId(3), up=False)  # Its entries are gone, so a snapshot is sent.
         one.take()
         one.hear(3, 2, HeartbeatReply(one.core.progress[3].session))
         sent = [send for out in one.outputs for send in out.send_snapshot]
@@ -96,7 +96,7 @@ def test_the_log_behind_a_snapshot_on_its_way_stays_until_a_deadline(leader):
 
 @pytest.mark.parametrize("acknowledged", [False, True])
 def test_the_log_is_kept_for_one_that_restores_a_snapshot_in_silence(leader, acknowledged):
-    """For longer than anybody waits, and however many entries come; else it gets another one."""
+    """A follower that is silent while it restores a snapshot does not need a second one."""
     one = leader(snapshot_spared_entries=2, snapshot_hold_ms=60_000)
     acknowledge(one, 2, 22)
     assert snapshot_at(one, 12) == 9
@@ -104,7 +104,7 @@ def test_the_log_is_kept_for_one_that_restores_a_snapshot_in_silence(leader, ack
     session = one.core.progress[3].session
     one.core.on_peer(NodeId(3), up=False)
     one.take()
-    one.hear(3, 2, HeartbeatReply(session))  # What it asks for is gone: a snapshot leaves.
+    one.hear(3, 2, HeartbeatReply(session))  # Its entries are gone, so a snapshot is sent.
     assert isinstance(one.core.progress[3].state, Snapshot)
     one.tick(59_000)
     one.core.on_snapshot_sent(NodeId(3), session, delivered=True)
@@ -122,7 +122,7 @@ def test_the_log_is_kept_for_one_that_restores_a_snapshot_in_silence(leader, ack
 
 
 def test_who_cannot_be_served_takes_nothing_from_the_others(leader):
-    """One needs a snapshot in any case; the log that the other one lacks stays."""
+    """A follower that needs a snapshot anyway does not cause another's entries to be dropped."""
     one = leader(nodes=5, snapshot_spared_entries=8)
     for peer, index in ((2, 22), (3, 22), (4, 14), (5, 3)):
         acknowledge(one, peer, index)

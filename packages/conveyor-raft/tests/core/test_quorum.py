@@ -18,7 +18,7 @@ halves = st.lists(half, min_size=1, max_size=2)
 
 
 def test_any_two_majorities_share_a_member():
-    """Exhaustive for up to seven voters."""
+    """Majorities intersect for every cluster of up to seven voters."""
     for size in range(1, 8):
         groups = list(combinations(range(size), majority(size)))
         assert all(set(a) & set(b) for a, b in product(groups, groups))
@@ -26,7 +26,7 @@ def test_any_two_majorities_share_a_member():
 
 @given(st.lists(st.integers(0, 50), min_size=1, max_size=9))
 def test_the_quorum_index_is_what_counting_finds(stored):
-    """The highest index that a majority has, in whatever order the voters stand."""
+    """The quorum index is the highest index on a majority, in any order of voters."""
     needed = majority(len(stored))
     expected = max(i for i in range(51) if sum(own >= i for own in stored) >= needed)
     assert quorum_index(stored) == expected
@@ -35,7 +35,7 @@ def test_the_quorum_index_is_what_counting_finds(stored):
 
 @given(st.integers(1, 7), st.dictionaries(st.integers(0, 9), st.booleans()))
 def test_a_vote_is_decided_when_no_further_answer_can_change_it(size, votes):
-    """Against brute force over all answers that are still open; strangers never count."""
+    """The vote result agrees with brute force, and non-members never count."""
     voters = range(size)
     open_voters = [voter for voter in voters if voter not in votes]
     granted = sum(votes.get(voter, False) for voter in voters)
@@ -50,7 +50,7 @@ def test_a_vote_is_decided_when_no_further_answer_can_change_it(size, votes):
 
 @given(halves, st.data())
 def test_the_joint_quorum_index_is_what_counting_finds(halves, data):
-    """The highest index that a majority of each half has stored, against brute force."""
+    """The joint quorum index is the highest index on a majority of each half."""
     stored = {voter: data.draw(st.integers(0, 20)) for half in halves for voter in half}
     expected = max(
         index
@@ -64,7 +64,7 @@ def test_the_joint_quorum_index_is_what_counting_finds(halves, data):
 
 @given(halves, st.dictionaries(st.integers(1, 9), st.booleans()))
 def test_a_joint_vote_is_decided_when_no_further_answer_can_change_it(halves, votes):
-    """Against brute force over all ways in which those who are silent may still vote."""
+    """The joint vote result agrees with brute force over all outstanding votes."""
     silent = sorted({voter for half in halves for voter in half} - votes.keys())
     ends = set()
     for answers in product((True, False), repeat=len(silent)):
@@ -89,7 +89,7 @@ def test_without_voters_nothing_is_won():
 
 
 def test_every_overlap_of_two_halves_meets_itself_and_both_halves():
-    """Exhaustive: a joint quorum shares a member with every joint quorum, old and new one."""
+    """Every joint quorum intersects every quorum of the old and of the new configuration."""
     for old, new in product(
         [half for size in (1, 2, 3) for half in combinations(range(1, 6), size)], repeat=2
     ):

@@ -37,7 +37,7 @@ FORBIDDEN |= {"threading", "logging", "uuid", "secrets"}
 
 
 def test_the_core_imports_no_clock_no_chance_and_no_io():
-    """Time and chance are arguments; within the package only the errors are known."""
+    """The core imports no clock, randomness or I/O, and from its package only the errors."""
     allowed = "conveyor_raft.core"
     for file in Path(conveyor_raft.core.__file__).parent.glob("*.py"):
         for node in ast.walk(ast.parse(file.read_text())):
@@ -53,7 +53,7 @@ def test_the_core_imports_no_clock_no_chance_and_no_io():
 
 
 def test_roles_do_not_know_each_other():
-    """Only the core changes the role."""
+    """Role modules do not import each other, because only the core changes the role."""
     folder = Path(conveyor_raft.core.__file__).parent
     roles = {"follower", "candidate", "leader"}
     for role in roles:
@@ -70,7 +70,7 @@ def test_roles_do_not_know_each_other():
     ],
 )
 def test_foreign_messages_are_dropped_and_counted(changes, harness):
-    """Another cluster, another addressee, an echo of oneself: never stepped, whatever the term."""
+    """Messages from another cluster, for another node or from the node itself are dropped."""
     node = harness()
     sender = changes.pop("sender_id", 2)
     node.hear(sender, 99, Heartbeat(1, 0), **changes)
@@ -80,7 +80,7 @@ def test_foreign_messages_are_dropped_and_counted(changes, harness):
 
 @pytest.fixture
 def lives(harness, membership):
-    """Node 1 of three whose membership names the lives 1, 2 and 3."""
+    """Node 1 of three, whose membership names the incarnations 1, 2 and 3."""
     members = tuple(
         Member(node, f"node-{node}:1", "", Incarnation(b"%d" % node)) for node in (1, 2, 3)
     )
@@ -88,7 +88,7 @@ def lives(harness, membership):
 
 
 def test_a_member_that_lost_its_disk_is_not_itself_any_more(lives):
-    """The same id with another incarnation has forgotten its votes; nobody answers it."""
+    """A member's ID with a new incarnation is ignored, because it has forgotten its votes."""
     ask = RequestVote(LogId(9, 4))
     lives.hear(2, 5, ask, incarnation=b"new")
     assert lives.core.term == 1
@@ -99,7 +99,7 @@ def test_a_member_that_lost_its_disk_is_not_itself_any_more(lives):
 
 
 def test_a_leader_counts_no_answer_of_another_life(lives):
-    """A vote or an acknowledgement of the life that is no member proves nothing."""
+    """Votes and acknowledgements from another incarnation of a member do not count."""
     lives.expire()
     lives.flush()
     lives.hear(2, 2, VoteReply(granted=True), incarnation=b"new")
@@ -115,10 +115,10 @@ def test_a_leader_counts_no_answer_of_another_life(lives):
 
 
 def test_who_is_behind_follows_a_leader_in_the_life_that_it_has_now(lives):
-    """Node 2 was removed and added again while this node was away: its membership is an old one.
+    """A node with an old membership follows a leader that has a new incarnation.
 
-    Were the leader not believed, it could never bring the newer membership; were the answer for
-    the former life, the leader would drop it.
+    Otherwise the leader could never deliver the newer membership. The response must address the new
+    incarnation, or the leader would drop it.
     """
     lives.hear(2, 5, Heartbeat(1, 0), incarnation=b"new")
     lives.flush()
@@ -126,16 +126,16 @@ def test_who_is_behind_follows_a_leader_in_the_life_that_it_has_now(lives):
     (answer,) = [message for message in lives.sent if isinstance(message.body, HeartbeatReply)]
     assert answer.to_incarnation == b"new"
     lives.sent.clear()
-    lives.expire()  # the leader is silent: now the membership decides again who is meant
+    lives.expire()  # Without a leader, the membership determines incarnations again.
     lives.flush()
     asked = {message.to: message.to_incarnation for message in lives.sent}
     assert asked == {2: b"2", 3: b"3"}
 
 
 def test_a_leader_in_an_older_term_hears_of_the_newer_one_whatever_its_life(lives):
-    """Node 2 lost its disk and leads again; this node has campaigned alone and is ahead of it.
+    """A leader with a new incarnation and an older term gets a TermNotice.
 
-    Were it not answered, or in its former life, the two would never agree on a term.
+    Otherwise the two nodes would never agree on a term.
     """
     lives.hear(3, 7, RequestVote(LogId(0, 0)), incarnation=b"3")
     lives.sent.clear()
@@ -147,7 +147,7 @@ def test_a_leader_in_an_older_term_hears_of_the_newer_one_whatever_its_life(live
 
 
 def test_a_former_leader_forgets_whom_it_had_removed(lives):
-    """Who was removed may come back with a life of its own; the answer is for that one."""
+    """A former leader does not address a removed node by its old incarnation."""
     lives.expire()
     lives.flush()
     lives.hear(2, 2, VoteReply(granted=True), incarnation=b"2")
@@ -166,7 +166,7 @@ def test_a_former_leader_forgets_whom_it_had_removed(lives):
 
 
 def test_answers_to_an_earlier_life_are_dropped(harness):
-    """A leader that was restarted in its term does not know its followers any more."""
+    """A leader that restarted in its term ignores responses to its earlier requests."""
     node = harness(term=4, voted_for=1)
     node.hear(2, 4, AppendAck(1, 1))
     node.hear(2, 4, VoteReply(True))
@@ -175,7 +175,7 @@ def test_answers_to_an_earlier_life_are_dropped(harness):
 
 
 def test_inputs_between_two_takes_share_one_write(harness):
-    """Group commit needs no timer: what arrives while the disk is busy gathers."""
+    """Proposals that arrive while the disk is busy share one write, without a timer."""
     node = harness(1)
     node.take()
     node.flush()
@@ -189,7 +189,7 @@ def test_inputs_between_two_takes_share_one_write(harness):
 
 
 def test_messages_may_wait_for_a_write_that_is_not_handed_out_yet(harness, frame):
-    """The id is known before the write is."""
+    """A message can wait for a write's ID before that write is issued."""
     node = harness()
     node.core.tick(0)
     node.hear(2, 1, Heartbeat(1, 0))
@@ -208,7 +208,7 @@ def test_messages_may_wait_for_a_write_that_is_not_handed_out_yet(harness, frame
 
 
 def test_the_clock_does_not_run_backwards(harness):
-    """An earlier time than before is taken for the same time."""
+    """A tick with an earlier time is treated as the current time."""
     node = harness()
     deadline = node.core.next_deadline
     node.core.tick(100)
@@ -219,7 +219,7 @@ def test_the_clock_does_not_run_backwards(harness):
 
 
 def test_apply_comes_range_by_range(harness):
-    """The next range is handed out when the one before was applied; partial reports count."""
+    """The next range to apply is issued only when the previous one is fully applied."""
     node = harness(1)
     node.take()
     node.flush()
@@ -237,7 +237,7 @@ def test_apply_comes_range_by_range(harness):
 
 
 def test_nothing_is_applied_that_the_own_disk_may_forget(harness, frame):
-    """However long it is committed: a snapshot of such a state would reach beyond the log."""
+    """Committed entries are applied only once durable, so no snapshot is ahead of the log."""
     node = harness()
     append = AppendEntries(1, LogId(1, 1), 3, (frame(2, 2, "a", "b"),))
     assert node.hear(2, 2, append).apply == (1, 1)
@@ -248,7 +248,7 @@ def test_nothing_is_applied_that_the_own_disk_may_forget(harness, frame):
 
 
 def test_soft_state_is_told_when_it_changes(harness):
-    """Once, and with the whole level."""
+    """The complete soft state is reported once for each change."""
     node = harness()
     out = node.hear(2, 3, Heartbeat(1, 0))
     assert out.soft == (RaftRole.FOLLOWER, 2, 3)
@@ -256,10 +256,10 @@ def test_soft_state_is_told_when_it_changes(harness):
 
 
 class TestFailedDisk:
-    """A write that failed ends the node's part for good."""
+    """A failed write stops the node permanently."""
 
     def test_tokens_end_and_nothing_leaves(self, harness):
-        """Nobody may count on what this node says from now on."""
+        """After a failed write, proposals end and the node sends nothing."""
         node = harness()
         node.lead()
         node.flush()
@@ -276,7 +276,7 @@ class TestFailedDisk:
         assert refused.reason is RefusedReason.FAILED
 
     def test_it_stays_failed(self, harness):
-        """A later success proves nothing; messages are not heard."""
+        """A failed node ignores later write completions and messages."""
         node = harness()
         node.expire()
         node.core.on_write_failed(1)
@@ -287,7 +287,7 @@ class TestFailedDisk:
 
 
 class TestSnapshots:
-    """Snapshots of the node's own state, and the log behind them."""
+    """Snapshots of the node's own state, and log compaction."""
 
     @pytest.fixture
     def busy(self, harness):
@@ -306,7 +306,7 @@ class TestSnapshots:
         return build
 
     def test_due_by_entries_or_by_bytes(self, busy):
-        """Whichever comes first, behind the last one; only the bound in bytes suffers no delay."""
+        """A snapshot is due at either limit, but overdue only at the byte limit."""
         assert not busy().core.snapshot_due
         for options in ({"snapshot_interval_entries": 12}, {"snapshot_interval_bytes": 800}):
             node = busy(**options)
@@ -316,7 +316,7 @@ class TestSnapshots:
             assert not node.core.snapshot_due
 
     def test_described_with_what_a_restart_needs(self, busy):
-        """Term, timestamp and configuration at that index."""
+        """Snapshot metadata has the term, timestamp and configuration at its index."""
         node = busy()
         meta = node.core.describe_snapshot(7)
         assert (meta.index, meta.term, meta.timestamp_ms) == (7, 2, 104)
@@ -325,7 +325,7 @@ class TestSnapshots:
             node.core.describe_snapshot(13)
 
     def test_a_trail_of_entries_stays(self, busy):
-        """For followers that are a little late; bounded in bytes as well."""
+        """Compaction keeps trailing entries for lagging followers, up to a byte limit."""
         node = busy(snapshot_trailing_entries=4)
         node.core.on_snapshot_created(node.core.describe_snapshot(12))
         assert (node.take().compact_through, node.core.first_index) == (8, 9)
@@ -338,7 +338,7 @@ class TestSnapshots:
         assert node.take().compact_through is None
 
     def test_an_older_one_is_ignored_a_foreign_one_is_refused(self, busy):
-        """Only the newest counts, and only of this node's own, applied log."""
+        """An older snapshot is ignored, and one that does not match the log is rejected."""
         node = busy()
         older, newer = node.core.describe_snapshot(5), node.core.describe_snapshot(9)
         node.core.on_snapshot_created(newer)
@@ -348,7 +348,7 @@ class TestSnapshots:
             node.core.on_snapshot_created(dataclasses.replace(newer, index=11, term=9))
 
     def test_a_restart_goes_on_from_it(self, busy, harness):
-        """Applied up to the snapshot, timestamps not before it, configuration from it."""
+        """A restart takes the applied index, timestamp and configuration from the snapshot."""
         node = busy(snapshot_trailing_entries=0)
         meta = node.core.describe_snapshot(12)
         loaded = LoadedState((2, 1), meta, ())
@@ -362,7 +362,7 @@ class TestSnapshots:
 
 
 def test_a_leader_overtaken_by_a_snapshot_loses_only_results(harness, membership, frame):
-    """Its committed proposals are in the snapshot; what they returned is not known here."""
+    """A proposal that a received snapshot covers ends as Unknown."""
     node = harness()
     node.lead()
     node.flush()
@@ -381,7 +381,7 @@ def test_a_leader_overtaken_by_a_snapshot_loses_only_results(harness, membership
 
 
 def test_statistics_name_what_is_bounded(harness):
-    """Sizes of the log and of the open proposals stand beside the counters."""
+    """Statistics include the log size and the number of open proposals."""
     node = harness(1)
     node.take()
     node.flush()

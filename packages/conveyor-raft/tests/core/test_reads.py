@@ -1,4 +1,4 @@
-"""Reads: one shared round, an entry of the own term first, nothing used twice; and leases."""
+"""Linearizable reads by heartbeat round and by lease."""
 
 import pytest
 
@@ -29,7 +29,7 @@ LEASE = {"pre_vote": True, "check_quorum": True, "lease_reads": True}
 
 @pytest.fixture
 def young(harness):
-    """Leads term 2 of three; nothing of its term is committed."""
+    """The leader of term 2 among three nodes, with no entry of its term committed."""
     node = harness()
     node.lead()
     node.flush()
@@ -39,7 +39,7 @@ def young(harness):
 
 @pytest.fixture
 def leader(young):
-    """Its first entry is committed and applied."""
+    """A leader whose first entry is committed and applied."""
     young.hear(2, 2, AppendAck(1, 2))
     young.core.on_applied(1)
     young.take()
@@ -59,17 +59,17 @@ def follower(harness):
 
 
 class TestRounds:
-    """The leader proves that it leads."""
+    """The leader confirms its leadership with a round of heartbeats."""
 
     def test_a_round_of_heartbeats_confirms(self, leader):
-        """One answer of three, with the leader's own, is a majority."""
+        """One response of three, plus the leader, confirms a read."""
         assert leader.core.read(token=5) is None
         assert leader.take().reads == []
         assert leader.bodies() == [Heartbeat(1, 2, 1), Heartbeat(2, 0, 1)]
         assert leader.hear(2, 2, HeartbeatReply(1, 1)).reads == [(5, ReadReady(2))]
 
     def test_an_older_answer_confirms_nothing(self, leader):
-        """It was given before the read was asked."""
+        """A response to a heartbeat sent before the read does not confirm it."""
         leader.expire()
         leader.core.read(token=5)
         leader.take()
@@ -79,14 +79,14 @@ class TestRounds:
         assert leader.hear(2, 2, HeartbeatReply(1, 2)).reads == [(5, ReadReady(2))]
 
     def test_a_later_round_confirms_as_well(self, leader):
-        """The first one was lost; the next heartbeat does."""
+        """If a round is lost, the next heartbeat confirms the read."""
         leader.core.read(token=5)
         leader.take()
         leader.expire()
         assert leader.hear(3, 2, HeartbeatReply(2, 2)).reads == [(5, ReadReady(2))]
 
     def test_reads_that_come_meanwhile_share_the_next(self, leader):
-        """Two rounds for a hundred reads."""
+        """A hundred reads need only two rounds."""
         leader.core.read(token=0)
         leader.take()
         for token in range(1, 100):
@@ -99,7 +99,7 @@ class TestRounds:
         assert [token for token, _ in out.reads] == list(range(1, 100))
 
     def test_not_before_an_entry_of_the_own_term(self, young):
-        """Until then a new leader may not know what is committed."""
+        """Reads wait until the leader has committed an entry of its own term."""
         young.core.read(token=5)
         young.take()
         assert young.bodies() == []
@@ -110,7 +110,7 @@ class TestRounds:
         assert young.take().reads == [(5, ReadReady(2))]
 
     def test_it_waits_for_the_state_machine(self, leader):
-        """Committed is not applied."""
+        """A confirmed read waits until its index is applied."""
         leader.core.propose([b"a"], wall_ms=0, token=1)
         leader.take()
         leader.flush()
@@ -122,7 +122,7 @@ class TestRounds:
         assert leader.take().reads == [(5, ReadReady(3))]
 
     def test_the_loss_of_office_fails_what_is_not_confirmed(self, leader):
-        """Waiting for a round, or in one; what is confirmed needs no leader any more."""
+        """Losing leadership fails unconfirmed reads, and confirmed ones still complete."""
         leader.core.propose([b"a"], wall_ms=0, token=1)
         leader.take()
         leader.flush()
@@ -142,7 +142,7 @@ class TestRounds:
         assert leader.take().reads == [(4, ReadReady(3))]
 
     def test_a_sole_voter_needs_nobody(self, harness):
-        """It is its own majority."""
+        """A sole voter confirms a read without messages."""
         node = harness(1)
         node.take()
         node.flush()
@@ -151,7 +151,7 @@ class TestRounds:
         assert node.take().reads == [(5, ReadReady(2))]
 
     def test_a_failed_disk_ends_all(self, leader):
-        """Nobody is left to wait."""
+        """A failed write ends pending reads and rejects new ones."""
         leader.core.read(token=5)
         leader.take()
         leader.core.on_write_failed(3)
@@ -159,7 +159,7 @@ class TestRounds:
         assert leader.core.read(token=6).reason is RefusedReason.FAILED
 
     def test_how_many_may_wait(self, harness):
-        """`max_pending_reads`."""
+        """Reads beyond `max_pending_reads` are rejected as busy."""
         node = harness(max_pending_reads=2)
         node.hear(2, 1, Heartbeat(1, 0))
         assert [node.core.read(token=token) for token in (1, 2)] == [None, None]
@@ -168,10 +168,10 @@ class TestRounds:
 
 
 class TestFollowers:
-    """A follower has its leader confirm, and waits by itself."""
+    """A follower gets a read index from its leader and waits until it has applied it."""
 
     def test_one_batch_at_a_time(self, follower):
-        """What comes meanwhile is the next batch."""
+        """Reads that arrive while a batch is in flight form the next batch."""
         for token in (1, 2):
             follower.core.read(token=token)
         follower.take()
@@ -186,7 +186,7 @@ class TestFollowers:
         assert follower.hear(2, 1, ReadReply(second.batch, 0)).reads == [(3, ReadReady(0))]
 
     def test_the_leader_answers_when_it_is_confirmed(self, leader):
-        """Its own reads and the batches of others share the round; the newest of a peer counts."""
+        """The leader responds to a follower's read batch after a heartbeat round."""
         leader.hear(3, 2, ReadRequest(40))
         leader.hear(3, 2, ReadRequest(41))
         leader.bodies()
@@ -199,7 +199,7 @@ class TestFollowers:
         assert leader.bodies(9) == [NotMember(leader.core.last_id)]
 
     def test_nobody_is_answered_while_the_office_is_handed_over(self, leader):
-        """The question is dropped; the follower asks again, whoever leads by then."""
+        """The leader drops read requests during a leadership transfer."""
         leader.core.transfer(2, token=1)
         leader.take()
         leader.bodies()
@@ -210,7 +210,7 @@ class TestFollowers:
         assert not any(isinstance(body, ReadReply) for body in leader.bodies(3))
 
     def test_a_lost_question_is_repeated(self, follower):
-        """At the leader's heartbeats, with the same number."""
+        """A follower repeats an unanswered read request on later heartbeats."""
         follower.core.read(token=1)
         follower.take()
         follower.bodies()
@@ -222,7 +222,7 @@ class TestFollowers:
         assert ReadRequest not in [type(body) for body in follower.bodies()]
 
     def test_another_leader_is_asked_anew(self, follower):
-        """With a new number: the answer of the old one counts no more."""
+        """A new leader gets a new batch number, and responses with the old one are ignored."""
         follower.core.read(token=1)
         follower.take()
         (first,) = follower.bodies()
@@ -234,7 +234,7 @@ class TestFollowers:
         assert follower.hear(3, 2, ReadReply(second.batch, 0)).reads == [(1, ReadReady(0))]
 
     def test_another_life_is_not_answered(self, harness):
-        """Batches begin at random, so a late answer to the life before is none to this one."""
+        """Batch numbers start at random, so a response from before a restart cannot match."""
         numbers = set()
         for seed in range(2):
             node = harness(seed=seed)
@@ -245,23 +245,22 @@ class TestFollowers:
         assert len(numbers) == 2
 
     def test_silence_of_the_leader_fails_them(self, follower):
-        """As soon as this node loses patience."""
+        """Pending reads fail when the election timeout expires."""
         follower.core.read(token=1)
         follower.take()
         out = follower.expire()
         assert [(token, type(end)) for token, end in out.reads] == [(1, ReadFailed)]
 
     def test_without_a_leader_they_are_refused(self, harness):
-        """There is nobody to ask."""
         assert harness().core.read(token=1).reason is RefusedReason.NOT_LEADER
 
 
 class TestLease:
-    """Reads without messages, as long as nobody else can have been elected."""
+    """Lease reads need no messages while no other leader can have been elected."""
 
     @pytest.fixture
     def holder(self, harness):
-        """Leads term 2 of three with lease reads; its first entry is applied."""
+        """The leader of term 2 among three nodes, with lease reads and its no-op applied."""
         node = harness(**LEASE)
         node.expire()
         asked = node.bodies()[0]
@@ -282,7 +281,7 @@ class TestLease:
         return next(body.beat for body in node.bodies() if isinstance(body, Heartbeat))
 
     def test_it_runs_from_when_the_heartbeat_left(self, holder):
-        """Not from when the answer came, and shorter than the loyalty by the drift."""
+        """A lease starts when the heartbeat was sent, and is shortened by the clock drift."""
         beat = self.beat(holder)
         left_ms = holder.now_ms
         assert holder.core.read(token=1, lease=True).reason is RefusedReason.NO_LEASE
@@ -294,13 +293,13 @@ class TestLease:
         assert not holder.core.has_lease(left_ms + 148)
 
     def test_after_a_pause_there_is_none(self, holder):
-        """The first thing that a process does after it stood still is to look at the clock."""
+        """A lease is not valid after a long process pause."""
         holder.hear(2, 2, HeartbeatReply(1, self.beat(holder)))
         holder.core.tick(holder.now_ms + 10_000)
         assert holder.core.read(token=1, lease=True).reason is RefusedReason.NO_LEASE
 
     def test_a_transfer_drops_it_first(self, holder):
-        """And for the rest of the term once the target was asked: the request may come late."""
+        """Once TimeoutNow is sent, there is no lease for the rest of the term."""
         holder.hear(2, 2, HeartbeatReply(1, self.beat(holder)))
         assert holder.core.has_lease(holder.now_ms)
         holder.core.transfer(2, token=7)
@@ -313,7 +312,7 @@ class TestLease:
         assert not holder.core.has_lease(holder.now_ms)
 
     def test_an_attempt_that_asked_nobody_leaves_the_next_lease(self, holder):
-        """Target 3 never had the log; the lease comes back with a later heartbeat."""
+        """The lease returns after a failed transfer that never sent TimeoutNow."""
         beat = self.beat(holder)
         holder.core.transfer(3, token=7)
         holder.hear(2, 2, HeartbeatReply(1, beat))
@@ -322,7 +321,7 @@ class TestLease:
         assert holder.core.has_lease(holder.now_ms)
 
     def test_a_sole_voter_waits_for_the_lease_that_it_may_have_granted(self, harness):
-        """It was restarted; the leader that removed itself may not know yet that it succeeded."""
+        """A restarted sole voter waits out any lease that it granted to a former leader."""
         node = harness(1, **LEASE)
         node.tick(149)
         assert node.core.role is RaftRole.FOLLOWER
@@ -331,7 +330,7 @@ class TestLease:
         assert harness(1).take().write is not None
 
     def test_a_new_leader_has_none_before_its_own_entry(self, harness):
-        """It may not know what is committed."""
+        """A new leader has no lease until it has committed an entry of its term."""
         node = harness(1, **LEASE)
         node.expire()
         node.flush()
@@ -342,7 +341,7 @@ class TestLease:
         assert node.core.has_lease(node.now_ms)
 
     def test_a_restarted_node_is_loyal_to_whom_it_does_not_remember(self, harness):
-        """It may have answered a heartbeat just before."""
+        """A restarted node withholds its vote, as it may have just granted a lease."""
         node = harness(**LEASE)
         node.tick(149)
         node.hear(2, 1, PreVote(LogId(1, 1), 2, 1))
@@ -351,7 +350,7 @@ class TestLease:
         assert node.core.term == 1
 
     def test_only_a_leader_has_one(self, harness):
-        """Others are told who leads."""
+        """A follower rejects a lease read and names the leader."""
         node = harness(**LEASE)
         node.hear(2, 1, Heartbeat(1, 0))
         refused = node.core.read(token=1, lease=True)
@@ -359,7 +358,7 @@ class TestLease:
 
     @pytest.mark.parametrize("missing", ["pre_vote", "check_quorum"])
     def test_it_needs_what_makes_it_safe(self, missing):
-        """Otherwise the lease is a guess."""
+        """Lease reads require pre-vote, check-quorum and a valid drift."""
         with pytest.raises(ValueError, match="lease_reads requires"):
             CoreOptions(lease_reads=True, **{missing: False})
         with pytest.raises(ValueError, match="lease_drift_ppm"):

@@ -32,7 +32,7 @@ FOUR = Member(4, "node-4:1")
 
 @pytest.fixture
 def leader(harness):
-    """Node 1 of three leads, and an entry of its term is committed."""
+    """A builder for node 1 as leader, with an entry of its term committed."""
 
     def build(nodes=3, *, ready=True, **options):
         one = harness(nodes, election_timeout_min_ms=150, **options)
@@ -47,7 +47,7 @@ def leader(harness):
 
 
 def acknowledge(one, *peers):
-    """Let peers prove the whole log of the leader, as it is now."""
+    """Have the peers acknowledge the leader's whole current log."""
     for peer in peers:
         progress = one.core.progress.get(peer)
         if progress is not None:
@@ -59,7 +59,7 @@ def finished(one):
 
 
 def apply_all(one):
-    """Apply what was handed out, and what is handed out for that."""
+    """Apply entries until the core has no more to apply."""
     while True:
         last = max((out.apply[1] for out in one.outputs if out.apply is not None), default=0)
         if last <= one.core.applied_index:
@@ -75,7 +75,7 @@ def change(one, token=7, **wish):
 
 
 def test_a_learner_is_replicated_to_and_not_counted(leader):
-    """It gets entries from the moment it is added; commits and elections go without it."""
+    """A learner receives entries as soon as it is added, but does not count toward commits."""
     one = leader()
     assert isinstance(change(one, add=(FOUR,)), Proposed)
     assert any(isinstance(body, AppendEntries) for body in one.bodies(to=4))
@@ -90,7 +90,7 @@ def test_a_learner_is_replicated_to_and_not_counted(leader):
 
 
 def test_nothing_changes_before_an_entry_of_the_own_term_is_committed(leader):
-    """The bug of the single-server change of 2015 cannot begin."""
+    """Changes wait for a commit in the leader's term, avoiding the single-server bug of 2015."""
     one = leader(ready=False)
     answer = change(one, remove=(3,))
     assert answer.reason is RefusedReason.NOT_READY
@@ -99,7 +99,7 @@ def test_nothing_changes_before_an_entry_of_the_own_term_is_committed(leader):
 
 
 def test_one_change_at_a_time_and_only_of_what_was_expected(leader):
-    """A second wish is refused until the first is committed, one for another version always."""
+    """A change is rejected while another is uncommitted, or if the expected version is stale."""
     one = leader()
     first = one.core.membership.version
     change(one, add=(FOUR,))
@@ -115,14 +115,14 @@ def test_one_change_at_a_time_and_only_of_what_was_expected(leader):
 
 
 def test_others_refuse_changes(harness):
-    """A follower names the leader it knows; an uninitialised node knows none."""
+    """A follower and an uninitialized node reject membership changes."""
     for loaded in (None, LoadedState()):
         answer = change(harness(loaded=loaded), add=(FOUR,))
         assert answer.reason is RefusedReason.NOT_LEADER
 
 
 def test_who_is_to_vote_catches_up_before(leader):
-    """Added as a learner, in the log of a quorum, answered in a short round, then promoted."""
+    """A new voter is added as a learner, and promoted once it has caught up."""
     one = leader()
     answer = change(one, add=(FOUR,), promote=(4,))
     assert isinstance(answer, Proposed)
@@ -140,7 +140,7 @@ def test_who_is_to_vote_catches_up_before(leader):
 
 
 def test_a_slow_learner_gets_ten_rounds(leader):
-    """Each as long as an election: it is not promoted, and the wish is withdrawn."""
+    """A promotion is withdrawn after `catch_up_rounds_max` slow rounds."""
     one = leader(catch_up_rounds_max=3)
     change(one, add=(FOUR,), promote=(4,))
     one.flush()
@@ -159,7 +159,7 @@ def test_a_slow_learner_gets_ten_rounds(leader):
 
 
 def test_a_dead_learner_is_given_up(leader):
-    """Even one that had everything before it died: it must answer in this very round."""
+    """A silent learner is not promoted, even if it had the whole log."""
     one = leader(catch_up_silence_ms=1_000)
     change(one, add=(FOUR,))
     one.flush()
@@ -172,7 +172,7 @@ def test_a_dead_learner_is_given_up(leader):
 
 
 def test_an_idle_learner_that_answers_is_promoted_at_once(leader):
-    """A heartbeat's reply is a sign of life, too."""
+    """A heartbeat response from an up-to-date learner is enough for its promotion."""
     one = leader()
     change(one, add=(FOUR,))
     one.flush()
@@ -184,7 +184,7 @@ def test_an_idle_learner_that_answers_is_promoted_at_once(leader):
 
 
 def test_a_joint_configuration_needs_both_halves_and_is_left_by_itself(leader):
-    """{1, 2, 3} to {1, 4, 5}: neither half alone commits, then the settled one follows."""
+    """A joint configuration commits only with both halves, and is then left automatically."""
     one = leader()
     change(one, add=(FOUR, Member(5, "node-5:1")))
     one.flush()
@@ -211,10 +211,10 @@ def test_a_joint_configuration_needs_both_halves_and_is_left_by_itself(leader):
 
 
 def test_a_leader_that_removes_itself_goes_last(leader):
-    """It does not count itself, says what is committed, and has the furthest voter campaign.
+    """A leader that removes itself does not count itself, and transfers its leadership.
 
-    Nobody waits for an election timeout; meanwhile nothing new is taken up, with the target as
-    hint. When the new leader is heard of, or after an election timeout, it steps down for good.
+    It first announces the commit index. During the transfer it rejects proposals with the target as
+    the hint, and it steps down when it learns of the new term.
     """
     one = leader()
     change(one, remove=(1,))
@@ -245,7 +245,7 @@ def test_a_leader_that_removes_itself_goes_last(leader):
 
 
 def test_a_leader_that_removes_itself_does_not_wait_for_ever(leader):
-    """Nobody takes over within an election timeout: it steps down all the same."""
+    """A removed leader steps down after an election timeout even without a successor."""
     one = leader()
     change(one, remove=(1,))
     one.flush()
@@ -256,7 +256,7 @@ def test_a_leader_that_removes_itself_does_not_wait_for_ever(leader):
 
 
 def test_it_hands_over_when_the_others_have_everything(leader):
-    """Entries that were accepted before it goes are committed under it."""
+    """A removed leader commits the entries it has accepted before it transfers leadership."""
     one = leader()
     change(one, remove=(1,))
     removal = one.core.last_id.index
@@ -274,7 +274,7 @@ def test_it_hands_over_when_the_others_have_everything(leader):
 
 
 def test_a_leader_that_is_about_to_go_takes_nothing_up(leader):
-    """Its demotion is committed by what was heard in this batch; `take` is still to come."""
+    """A leader rejects proposals as soon as its demotion commits, even before `take`."""
     one = leader()
     change(one, demote=(1,))
     one.flush()
@@ -292,7 +292,7 @@ def test_a_leader_that_is_about_to_go_takes_nothing_up(leader):
 
 
 def test_a_removed_member_is_told_and_then_left_alone(leader):
-    """It gets its removal and the commit index; then nothing more is sent to it."""
+    """A removed member is sent its removal and the commit index, and then nothing more."""
     one = leader()
     change(one, remove=(3,))
     assert [member.node_id for member in one.core.departing] == [3]
@@ -310,7 +310,7 @@ def test_a_removed_member_is_told_and_then_left_alone(leader):
 
 
 def test_a_removed_member_that_is_silent_is_given_up(leader):
-    """After two elections' time."""
+    """The leader eventually stops contacting a removed member that does not respond."""
     one = leader()
     change(one, remove=(3,))
     one.flush()
@@ -322,7 +322,7 @@ def test_a_removed_member_that_is_silent_is_given_up(leader):
 
 
 def test_a_late_answer_of_the_session_before_is_stale(leader):
-    """Node 3 is removed and added again in one term: what it had proved before is forgotten."""
+    """A node that is removed and re-added in one term starts with no matched entries."""
     one = leader()
     old = one.core.progress[3].session
     change(one, remove=(3,))
@@ -335,7 +335,7 @@ def test_a_late_answer_of_the_session_before_is_stale(leader):
 
 
 def test_losing_the_office_ends_the_wish(leader):
-    """Before its last entry is appended it surely fails; afterwards nobody can say."""
+    """On losing leadership, a change is Withdrawn before its last entry and Unknown after it."""
     one = leader()
     change(one, add=(FOUR,), promote=(4,))
     one.hear(2, one.core.term + 1, TermNotice())
@@ -349,7 +349,7 @@ def test_losing_the_office_ends_the_wish(leader):
 
 
 def test_a_cut_off_configuration_gives_way_to_the_one_before(leader, frame):
-    """Another leader replaces the entry: the voters are those of before."""
+    """Truncating a configuration entry restores the previous voters."""
     one = leader()
     change(one, remove=(3,))
     assert one.core.membership.voters == (1, 2)
@@ -361,7 +361,7 @@ def test_a_cut_off_configuration_gives_way_to_the_one_before(leader, frame):
 
 
 def test_a_snapshot_has_the_configuration_of_its_index(leader):
-    """Not the one that is in force already, which may still be cut off."""
+    """A snapshot excludes a newer, uncommitted configuration."""
     one = leader()
     apply_all(one)
     applied = one.core.applied_index
@@ -372,7 +372,7 @@ def test_a_snapshot_has_the_configuration_of_its_index(leader):
 
 
 def test_a_learner_never_campaigns_and_votes_when_asked(harness, membership):
-    """It waits for ever; a candidate that knows more about its promotion gets its vote."""
+    """A node that is not a voter never campaigns, but votes for a candidate with a newer log."""
     three = harness(loaded=LoadedState(), node_id=4)
     three.expire()
     assert three.core.next_deadline is None
@@ -382,7 +382,7 @@ def test_a_learner_never_campaigns_and_votes_when_asked(harness, membership):
 
 
 def test_a_node_that_was_removed_gets_no_vote(harness):
-    """Its log is not ahead, so it cannot be a voter by an entry that is missing here."""
+    """An unknown candidate whose log is not ahead cannot be a voter, and gets no vote."""
     one = harness(3)
     one.hear(9, 2, RequestVote(LogId(1, 1)))
     one.flush()
@@ -390,7 +390,7 @@ def test_a_node_that_was_removed_gets_no_vote(harness):
 
 
 def test_a_message_for_another_life_is_dropped(harness):
-    """What was said to the node before it lost its disk is not meant for it."""
+    """A message for an earlier incarnation of the node is dropped."""
     one = harness(3)
     one.hear(2, 9, Heartbeat(1, 0), to_incarnation=b"an earlier one")
     assert one.core.term == 1
@@ -398,7 +398,7 @@ def test_a_message_for_another_life_is_dropped(harness):
 
 
 def test_a_voter_is_known_by_the_life_that_has_caught_up(leader):
-    """Added by its address alone; once promoted, one that lost its disk is not taken for it."""
+    """Promotion records the learner's incarnation, and other incarnations are then ignored."""
     one = leader()
     change(one, add=(FOUR,), promote=(4,))
     assert one.core.membership.get(4).incarnation == b""
@@ -416,7 +416,7 @@ def test_a_voter_is_known_by_the_life_that_has_caught_up(leader):
 
 
 def test_another_life_of_a_learner_has_proved_nothing(leader):
-    """It answers in the stream of the one before: that stream is over, and its proof with it."""
+    """A response from a new incarnation of a learner resets its session and match index."""
     one = leader()
     change(one, add=(FOUR,))
     one.flush()

@@ -12,27 +12,26 @@ def replica(harness, frame):
 
 @pytest.mark.parametrize(("term", "vote"), [(3, None), (4, 2), (4, None)])
 def test_terms_and_votes_do_not_go_back(replica, term, vote):
-    """Neither an older term, nor a second vote, nor a vote withdrawn."""
+    """An older term, a second vote and a withdrawn vote each raise InvariantViolation."""
     with pytest.raises(InvariantViolation, match="must not replace term 4 with vote 3"):
         replica.adopt(term, vote)
 
 
 def test_the_same_vote_is_not_written_again(replica):
-    """Nothing changed, so there is nothing to wait for."""
     replica.adopt(4, 3)
     assert replica.ledger.barrier() == 0
 
 
 @pytest.mark.parametrize("index", [0, 4])
 def test_the_commit_index_stays_within_what_there_is(replica, index):
-    """It neither goes back nor beyond the log."""
+    """The commit index neither decreases nor passes the end of the log."""
     replica.commit_to(2)
     with pytest.raises(InvariantViolation, match="does not follow 2"):
         replica.commit_to(index)
 
 
 def test_a_promise_waits_for_more_than_a_revealed_term(replica, frame):
-    """Entries on their way to the disk concern what is promised, not what the envelope says."""
+    """A vote response waits for pending entries, but a TermNotice waits only for the term."""
     replica.append(frame(4, 4))
     replica.promise(2, VoteReply(granted=False))
     replica.reveal_term(2, TermNotice())
@@ -41,7 +40,7 @@ def test_a_promise_waits_for_more_than_a_revealed_term(replica, frame):
 
 
 def test_timestamps_continue_the_log_or_the_snapshot(replica, frame):
-    """By the node's own clock from there on, also when the wall clock is behind."""
+    """Timestamps continue from the log by the monotonic clock if the wall clock is behind."""
     assert replica.timestamp_ms(7) == 7
     replica.append(frame(4, 4, timestamp_ms=20))
     assert replica.timestamp_ms(7) == 20
@@ -50,7 +49,7 @@ def test_timestamps_continue_the_log_or_the_snapshot(replica, frame):
 
 
 def test_of_several_acknowledgements_in_one_batch_the_furthest_says_all(replica, frame):
-    """One message for each batch; those of another stream, leader or term stand for themselves."""
+    """Acknowledgements in one batch are merged for each leader, term and session."""
     replica.append(frame(4, 4, "a", "b", "c"))
     for to, session, match in ((2, 1, 4), (2, 1, 6), (2, 1, 5), (2, 2, 4), (3, 2, 4), (3, 2, 5)):
         replica.acknowledge(to, session, match)
@@ -65,7 +64,7 @@ def test_of_several_acknowledgements_in_one_batch_the_furthest_says_all(replica,
 
 
 def test_a_disk_that_stands_still_holds_a_bounded_number_of_messages(replica, frame):
-    """The rest is lost and counted; when the disk goes on, so do the promises."""
+    """Messages that wait for a stalled disk are bounded, and the excess is counted."""
     replica.append(frame(4, 4))
     for _ in range(PROMISES_MAX + 5):
         replica.promise(2, VoteReply(granted=False))

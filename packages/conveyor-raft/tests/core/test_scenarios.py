@@ -1,4 +1,4 @@
-"""Scenarios that are better told by a program than by a transcript: many cases, or brute force."""
+"""Scenarios that need many cases or brute force, and so do not suit a transcript."""
 
 import random
 
@@ -53,7 +53,7 @@ STEPS = st.lists(
 
 @given(STEPS)
 def test_what_was_proved_only_grows_and_stays_below_what_comes_next(steps):
-    """B39. Against a list of proofs, whatever answers come and in whatever order."""
+    """B39. The match index is the highest acknowledged one, in any order of responses."""
     last, proofs = 20, [0]
     progress = Progress(1, last + 1)
     for kind, *numbers in steps:
@@ -81,7 +81,7 @@ def test_what_was_proved_only_grows_and_stays_below_what_comes_next(steps):
 
 
 def test_what_is_sent_is_consecutive_across_a_loss_of_office(harness, frame):
-    """B48. Entries that were about to leave when leadership was lost are looked up again."""
+    """B48. Entries queued before a loss of leadership are reread from the log."""
     node = harness(max_inflight_messages=1)
     node.lead()
     node.flush()
@@ -108,7 +108,7 @@ def test_what_is_sent_is_consecutive_across_a_loss_of_office(harness, frame):
 
 
 def test_entries_that_are_gone_are_an_error_and_not_nothing(harness, membership):
-    """B49. A range that cannot be read stops the sender; silence would look like completeness."""
+    """B49. Reading compacted entries raises, since an empty result would look complete."""
     meta = SnapshotMeta(9, 3, 0, membership(3))
     node = harness()
     node.hear(2, 3, InstallSnapshot(1, meta))
@@ -118,7 +118,7 @@ def test_entries_that_are_gone_are_an_error_and_not_nothing(harness, membership)
 
 
 def test_another_term_at_a_committed_index_stops_the_node(harness, frame, membership):
-    """B34, G93. Two committed entries at one index: nothing this node says could be right."""
+    """B34, G93. A conflicting term at a committed index raises InvariantViolation."""
     node = harness(frames=(frame(2, 1, "a", "b"),))
     node.hear(2, 2, AppendEntries(1, LogId(3, 1), 3, ()))
     assert node.core.commit_index == 3
@@ -129,7 +129,7 @@ def test_another_term_at_a_committed_index_stops_the_node(harness, frame, member
 
 
 def test_a_stale_snapshot_is_acknowledged_with_the_commit_index(harness, frame, membership):
-    """G93. It changes nothing, and the leader learns how far this node is."""
+    """G93. A stale snapshot changes nothing, and the leader learns the commit index."""
     node = harness(frames=(frame(2, 1, "a", "b"),))
     node.hear(2, 2, AppendEntries(1, LogId(3, 1), 3, ()))
     node.flush()
@@ -140,7 +140,7 @@ def test_a_stale_snapshot_is_acknowledged_with_the_commit_index(harness, frame, 
 
 
 def test_the_state_waits_for_the_snapshot_to_be_durable(harness, membership):
-    """G90. Restored earlier, a crash would leave an older disk below a state that was shown."""
+    """G90. State is restored only from a durable snapshot, so a crash cannot revert it."""
     node = harness()
     meta = SnapshotMeta(9, 3, 0, membership(3))
     assert node.hear(2, 3, InstallSnapshot(1, meta)).install is None
@@ -149,7 +149,7 @@ def test_the_state_waits_for_the_snapshot_to_be_durable(harness, membership):
 
 
 def test_a_snapshot_brings_its_configuration(harness, membership):
-    """G101, E73. Of the log that it replaces, no configuration is left, not even a newer one."""
+    """G101, E73. A snapshot's configuration replaces all of those in the log."""
     node = harness(5)
     assert len(node.core.membership.voters) == 5
     meta = SnapshotMeta(9, 3, 777, membership(3))
@@ -164,7 +164,7 @@ def test_a_snapshot_brings_its_configuration(harness, membership):
 @settings(max_examples=30, deadline=None)
 @given(st.integers(0, 1 << 30), st.integers(2, 5))
 def test_nodes_that_start_together_elect_within_bounded_time(seed, nodes):
-    """A25. Equal clocks, no faults: patience is drawn anew, so ties end."""
+    """A25. Randomized timeouts resolve split votes among nodes with equal clocks."""
     world = _Cluster(nodes, seed)
     for now in range(0, 30 * 300, 5):
         world.tick(now)
@@ -174,7 +174,7 @@ def test_nodes_that_start_together_elect_within_bounded_time(seed, nodes):
 
 
 class _Cluster:
-    """Cores in lockstep: every message arrives at the next tick, every write is done at once."""
+    """Cores in lockstep: messages arrive at the next tick, and writes complete at once."""
 
     def __init__(self, nodes, seed):
         ids = [NodeId(node) for node in range(1, nodes + 1)]
@@ -205,7 +205,7 @@ class _Cluster:
 
 @pytest.mark.parametrize("commit", [0, 3, 8])
 def test_the_commit_index_does_not_go_back(harness, frame, commit):
-    """C56. A leader that knows less, or an old heartbeat, takes nothing back."""
+    """C56. Neither an old heartbeat nor a new leader lowers the commit index."""
     node = harness(frames=(frame(2, 1, *"abcdefg"),))
     node.hear(2, 2, AppendEntries(1, LogId(8, 1), 5, ()))
     node.hear(2, 2, Heartbeat(1, min(commit, 5)))
@@ -214,7 +214,7 @@ def test_the_commit_index_does_not_go_back(harness, frame, commit):
 
 
 def test_a_candidate_counts_the_voters_of_its_newest_configuration(harness, membership):
-    """A27. It stands in the log and is not known to be committed; it counts all the same."""
+    """A27. A candidate uses its newest configuration, even if that is uncommitted."""
     newer = Frame.build(LogIndex(2), Term(1), 0, EntryKind.CONFIG, [membership(5).encode()])
     node = harness(3, frames=(newer,))
     node.expire()
@@ -227,7 +227,7 @@ def test_a_candidate_counts_the_voters_of_its_newest_configuration(harness, memb
 
 
 def test_addresses_change_without_anybody_leaving(harness):
-    """E80. Of one node, then of all at once; no joint configuration, the same voters."""
+    """E80. Addresses of one or all nodes change without a joint configuration."""
     node = harness(3)
     node.lead()
     node.flush()
@@ -248,7 +248,7 @@ def test_addresses_change_without_anybody_leaving(harness):
 
 
 def test_reads_pass_when_the_quorum_shrinks(harness):
-    """D64. Two of four have confirmed the round; of the three that are left, they are enough."""
+    """D64. A read confirmed by two of four voters completes when one voter is removed."""
     node = harness(4)
     node.lead()
     node.flush()

@@ -1,4 +1,4 @@
-"""A node that may have lost what it promised: what it does not do, and how it is trusted again."""
+"""Suspect nodes, which may have lost durable state: their restrictions and recovery."""
 
 import pytest
 
@@ -20,26 +20,26 @@ from conveyor_raft.core.types import HardState, LogId, RaftRole
 
 @pytest.fixture
 def suspect(harness, membership):
-    """Node 1 of three in term 4: its log ends at 1 now, its vote is forgotten."""
+    """A suspect node 1 of three in term 4, with only entry 1 and no vote."""
     frames = first_state(membership(3)).frames
     loaded = LoadedState(HardState(4, None), None, frames, suspect=True)
     return harness(loaded=loaded, pre_vote=True, check_quorum=True)
 
 
 def question(node):
-    """The question about how far to go that has left last."""
+    """Return the last ReadRequest that the node has sent."""
     return [body for body in node.bodies() if isinstance(body, ReadRequest)][-1]
 
 
 def catch_up(node, frame, *, commit):
-    """Hear leader 2 of term 5, and take entry 2 from it."""
+    """Receive entry 2 from leader 2 of term 5, and return the node's ReadRequest."""
     node.hear(2, 5, AppendEntries(1, LogId(1, 1), commit, (frame(2, 4),)))
     node.flush()
     return question(node)
 
 
 def test_it_votes_for_nobody(suspect):
-    """Neither for real nor in words, whoever asks and however often."""
+    """A suspect node grants neither votes nor pre-votes."""
     for sender in (2, 3):
         suspect.hear(sender, 4, PreVote(LogId(9, 4), 5, 1))
         suspect.hear(sender, 5, RequestVote(LogId(9, 4)))
@@ -51,7 +51,7 @@ def test_it_votes_for_nobody(suspect):
 
 
 def test_it_never_campaigns(suspect):
-    """Not by losing patience, not at a leader's wish."""
+    """A suspect node campaigns neither on a timeout nor on TimeoutNow."""
     for _ in range(50):
         suspect.expire()
     suspect.hear(2, 4, TimeoutNow())
@@ -60,7 +60,7 @@ def test_it_never_campaigns(suspect):
 
 
 def test_it_takes_entries_and_acknowledges_what_it_has(suspect, frame):
-    """It is a copy like any other, for what it stores from now on."""
+    """A suspect node replicates new entries like any follower."""
     suspect.hear(2, 5, AppendEntries(1, LogId(1, 1), 1, (frame(2, 4),)))
     suspect.flush()
     assert AppendAck(1, 2) in suspect.bodies()
@@ -68,7 +68,7 @@ def test_it_takes_entries_and_acknowledges_what_it_has(suspect, frame):
 
 
 def test_it_believes_no_commit_index_beyond_what_was_proved(suspect, frame):
-    """The leader still thinks that it has what it has lost."""
+    """A suspect node commits only matched entries, as the leader's match index may be stale."""
     suspect.hear(2, 5, Heartbeat(1, 40))
     assert suspect.core.commit_index == 0
     suspect.hear(2, 5, AppendEntries(2, LogId(1, 1), 0, (frame(2, 4),)))
@@ -77,7 +77,7 @@ def test_it_believes_no_commit_index_beyond_what_was_proved(suspect, frame):
 
 
 def test_what_was_proved_outlives_a_silence_of_the_leader(suspect, frame):
-    """An idle leader sends no entries again: only its commit index is news."""
+    """The matched prefix is kept across a timeout, since an idle leader resends no entries."""
     suspect.hear(2, 5, AppendEntries(1, LogId(1, 1), 0, (frame(2, 4),)))
     suspect.expire()
     assert suspect.core.leader_id is None
@@ -86,7 +86,7 @@ def test_what_was_proved_outlives_a_silence_of_the_leader(suspect, frame):
 
 
 def test_it_is_trusted_when_it_has_caught_up(suspect, frame):
-    """With the answer to its own question, all of it committed and durable; then it may vote."""
+    """A node recovers once the read index that it requested is committed and durable."""
     asked = catch_up(suspect, frame, commit=2)
     assert asked.suspect
     assert not suspect.hear(2, 5, ReadReply(asked.batch + 1, 0)).recovered
@@ -105,27 +105,27 @@ def test_it_is_trusted_when_it_has_caught_up(suspect, frame):
 
 
 def test_it_counts_as_having_voted_for_that_leader(suspect, frame):
-    """The vote of the term may be among what was lost; another one must not follow."""
+    """A recovered node records a vote for the leader, as its real vote may have been lost."""
     asked = catch_up(suspect, frame, commit=2)
     suspect.hear(2, 5, ReadReply(asked.batch, 2))
     assert suspect.core.voted_for == 2
 
 
 def test_not_before_everything_is_there(suspect, frame):
-    """The index lies beyond what is committed here, or what is durable."""
+    """A node stays suspect until the read index is both committed and durable."""
     asked = catch_up(suspect, frame, commit=1)
     suspect.hear(2, 5, ReadReply(asked.batch, 3))
     assert suspect.core.is_suspect
     suspect.hear(2, 5, AppendEntries(1, LogId(2, 4), 3, (frame(3, 5),)))
     assert suspect.core.commit_index == 3
-    for _ in range(2):  # the entry, then the vote
+    for _ in range(2):  # One write stores the entry, and one the vote.
         assert suspect.core.is_suspect
         suspect.flush()
     assert not suspect.core.is_suspect
 
 
 def test_another_leader_is_asked_anew(suspect, frame):
-    """What the one before said counts no more."""
+    """After a change of leader, the node requests a new read index."""
     asked = catch_up(suspect, frame, commit=1)
     suspect.hear(2, 5, ReadReply(asked.batch, 3))
     suspect.hear(3, 6, AppendEntries(1, LogId(2, 4), 2, ()))
@@ -139,7 +139,7 @@ def test_another_leader_is_asked_anew(suspect, frame):
 
 
 def test_a_lost_question_is_repeated(suspect):
-    """With the same number, so that the leader begins one new stream and not many."""
+    """A repeated request keeps its number, so that the leader starts only one new session."""
     suspect.hear(2, 5, Heartbeat(1, 0))
     suspect.flush()
     first = question(suspect)
@@ -148,11 +148,11 @@ def test_a_lost_question_is_repeated(suspect):
 
 
 class TestLeader:
-    """What the leader makes of it."""
+    """How the leader treats a suspect follower."""
 
     @pytest.fixture
     def leader(self, harness):
-        """Leads term 2 of three; follower 2 has acknowledged entry 3, and its disk forgets it."""
+        """The leader of term 2, whose follower 2 has acknowledged entry 3 and then lost it."""
         node = harness()
         node.lead()
         node.flush()
@@ -163,20 +163,20 @@ class TestLeader:
         return node
 
     def test_it_forgets_what_was_acknowledged(self, leader):
-        """Entry 3 was not durable on the leader itself yet: that acknowledgement counts no more."""
+        """The earlier acknowledgements of a suspect follower no longer count toward a commit."""
         leader.hear(2, 2, ReadRequest(7, suspect=True))
         assert leader.core.progress[2].match == 0
         leader.flush()
         assert leader.core.commit_index == 2
 
     def test_late_acknowledgements_of_the_time_before_are_dropped(self, leader):
-        """They name the old stream."""
+        """Delayed acknowledgements from the old session are dropped."""
         leader.hear(2, 2, ReadRequest(7, suspect=True))
         leader.hear(2, 2, AppendAck(1, 3))
         assert leader.core.progress[2].match == 0
 
     def test_it_goes_back_to_where_the_logs_agree(self, leader):
-        """As with a follower that was never met."""
+        """The leader probes a suspect follower as it would a new one."""
         leader.flush()
         leader.hear(2, 2, ReadRequest(7, suspect=True))
         session = leader.core.progress[2].session
@@ -185,7 +185,7 @@ class TestLeader:
         assert leader.core.progress[2].match == 3
 
     def test_one_request_begins_one_stream(self, leader):
-        """However often it arrives."""
+        """A duplicate request does not start another session."""
         leader.hear(2, 2, ReadRequest(7, suspect=True))
         session = leader.core.progress[2].session
         leader.hear(2, 2, ReadRequest(7, suspect=True))

@@ -1,4 +1,4 @@
-"""One thousand restarts: what was acknowledged stays, and there is a working cluster each time."""
+"""Acknowledged entries and a working cluster survive a thousand restarts."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def run(script: Script, *commands: str) -> list[str]:
 
 
 def test_of_a_single_node() -> None:
-    """It leads again each time, in the next term, with everything that it has acknowledged."""
+    """A single node leads again after each restart, with all acknowledged entries."""
     script = Script()
     run(script, "cluster 1", "campaign 1", "settle")
     for restart in range(RESTARTS):
@@ -29,7 +29,7 @@ def test_of_a_single_node() -> None:
 
 @pytest.mark.parametrize("nodes", [2, 3, 4])
 def test_of_one_node_after_the_other(nodes: int) -> None:
-    """Leaders and followers in turn, often with writes that are lost."""
+    """A cluster survives restarts of leaders and followers in turn, often with lost writes."""
     script = Script()
     run(script, f"cluster {nodes}", "campaign 1", "settle")
     leader = 1
@@ -42,7 +42,7 @@ def test_of_one_node_after_the_other(nodes: int) -> None:
         run(script, f"restart {victim}", "settle")
         if victim == leader:
             leader = restart % nodes + 1
-            for _ in range(3):  # its log may be behind the others'
+            for _ in range(3):  # Its log may be behind the others.
                 leader = leader % nodes + 1
                 told = run(script, f"campaign {leader}", "settle")
                 if any(f"node {leader} is leader" in line for line in told):

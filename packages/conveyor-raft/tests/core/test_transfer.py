@@ -1,4 +1,4 @@
-"""Handing leadership over: who is asked, when, what is refused meanwhile, and how it ends."""
+"""Leadership transfer: the choice of target, rejected requests and outcomes."""
 
 import pytest
 
@@ -25,7 +25,7 @@ from conveyor_raft.core.types import (
 
 @pytest.fixture
 def leader(harness):
-    """Leads term 2 of three; follower 2 has everything, follower 3 nothing yet."""
+    """The leader of term 2, with follower 2 up to date and follower 3 unmatched."""
     node = harness(check_quorum=True)
     node.lead()
     node.flush()
@@ -38,7 +38,7 @@ def leader(harness):
 
 
 def acknowledge(node, *peers):
-    """Let peers answer the latest heartbeat, and prove the whole log."""
+    """Have the peers respond to a heartbeat and acknowledge the whole log."""
     for peer in peers:
         session = node.core.progress[peer].session
         node.hear(peer, node.core.term, HeartbeatReply(session))
@@ -50,7 +50,7 @@ def asked(node):
 
 
 def test_an_up_to_date_target_is_asked_at_once(leader):
-    """And is the one that is chosen when none is named."""
+    """An up-to-date follower is the default target, and is sent TimeoutNow at once."""
     assert leader.core.transfer(token=7) == 2
     leader.take()
     assert asked(leader) == [2]
@@ -58,7 +58,7 @@ def test_an_up_to_date_target_is_asked_at_once(leader):
 
 
 def test_a_lagging_target_is_brought_up_first(leader):
-    """It is asked when it has stored everything, and only then."""
+    """A lagging target is sent TimeoutNow only once it has stored the whole log."""
     assert leader.core.transfer(3, token=7) == 3
     leader.take()
     leader.hear(3, 2, AppendAck(2, 1))
@@ -68,7 +68,7 @@ def test_a_lagging_target_is_brought_up_first(leader):
 
 
 def test_proposals_and_reads_are_refused_with_the_target_as_hint(leader):
-    """From the beginning; nothing is appended that the target could lack."""
+    """Proposals and reads are rejected from the start of a transfer, naming the target."""
     leader.core.transfer(3, token=7)
     last = leader.core.last_id
     for refused in (
@@ -82,8 +82,10 @@ def test_proposals_and_reads_are_refused_with_the_target_as_hint(leader):
 
 
 def test_the_membership_does_not_move_either(leader):
-    """A joint configuration that is committed meanwhile is left when the transfer has failed, not
-    before: the target would lack the entry that it is left with."""
+    """The leader leaves a joint configuration only after the transfer has failed.
+
+    Otherwise the target would lack the new entry.
+    """
     core = leader.core
     four = tuple(Member(node, f"node-{node}:1") for node in (4, 5))
     core.change_membership(MembershipChange(add=four), token=5)
@@ -109,7 +111,7 @@ def test_the_membership_does_not_move_either(leader):
 
 
 def test_it_is_done_when_the_target_leads(leader):
-    """The caller hears of it when this node does."""
+    """A transfer succeeds when this node hears from the target as leader."""
     leader.core.transfer(token=7)
     leader.take()
     leader.hear(2, 3, RequestVote(LogId(2, 2), forced=True))
@@ -120,7 +122,7 @@ def test_it_is_done_when_the_target_leads(leader):
 
 
 def test_another_winner_is_a_failure_that_names_it(leader):
-    """Leadership is gone, but not to whom it should."""
+    """A transfer fails if another node is elected, and the reason names that node."""
     leader.core.transfer(2, token=7)
     leader.take()
     ((token, outcome),) = leader.hear(3, 3, Heartbeat(1, 0)).transfers
@@ -129,7 +131,7 @@ def test_another_winner_is_a_failure_that_names_it(leader):
 
 
 def test_a_dead_target_costs_one_election_timeout(leader):
-    """Then the leader takes proposals again, in the same term."""
+    """A transfer to a dead target times out, and the leader accepts proposals again."""
     leader.core.transfer(3, token=7)
     outs = [leader.take()]
     for _ in range(6):
@@ -142,7 +144,7 @@ def test_a_dead_target_costs_one_election_timeout(leader):
 
 
 def test_nobody_leading_afterwards_ends_it_too(leader):
-    """The target has raised the term and was never heard of again."""
+    """A transfer ends even if the target raises the term and then falls silent."""
     leader.core.transfer(token=7)
     leader.take()
     leader.hear(2, 3, TermNotice())
@@ -151,7 +153,7 @@ def test_nobody_leading_afterwards_ends_it_too(leader):
 
 
 def test_a_lost_request_is_repeated(leader):
-    """With every heartbeat, until the attempt ends."""
+    """TimeoutNow is repeated with every heartbeat until the transfer ends."""
     leader.core.transfer(token=7)
     leader.take()
     leader.tick(50)
@@ -160,7 +162,7 @@ def test_a_lost_request_is_repeated(leader):
 
 
 def test_a_failed_disk_ends_it(leader):
-    """Whoever waits is told."""
+    """A failed write ends the transfer and reports it to the caller."""
     leader.core.transfer(token=7)
     leader.core.on_write_failed(3)
     assert [token for token, _ in leader.take().transfers] == [7]
@@ -168,13 +170,12 @@ def test_a_failed_disk_ends_it(leader):
 
 @pytest.mark.parametrize("target", [1, 9])
 def test_the_target_must_be_another_voter(target, leader):
-    """Neither oneself nor a stranger."""
     refused = leader.core.transfer(target, token=7)
     assert refused.reason is RefusedReason.NO_TARGET
 
 
 def test_only_a_leader_hands_over(harness):
-    """With the leader as hint, if there is one."""
+    """A follower, a sole voter and a failed node each reject a transfer with their reason."""
     node = harness()
     node.hear(2, 1, Heartbeat(1, 0))
     assert node.core.transfer(token=7) == Refused(RefusedReason.NOT_LEADER, 2, 1)
@@ -187,10 +188,10 @@ def test_only_a_leader_hands_over(harness):
 
 
 class TestTarget:
-    """What the target makes of the request."""
+    """How the target handles TimeoutNow."""
 
     def test_it_campaigns_at_once_without_asking(self, harness):
-        """No pre-vote; and the others are told that the leader wishes it."""
+        """The target skips the pre-vote and sends forced vote requests."""
         node = harness(pre_vote=True, check_quorum=True)
         node.hear(2, 1, Heartbeat(1, 0))
         node.hear(2, 1, TimeoutNow())
@@ -200,7 +201,7 @@ class TestTarget:
         assert node.bodies() == [RequestVote(LogId(1, 1), forced=True)] * 2
 
     def test_the_exception_holds_for_one_term(self, harness):
-        """If it does not win, it asks like everybody else."""
+        """A target that does not win returns to using pre-votes."""
         node = harness(pre_vote=True, check_quorum=True)
         node.hear(2, 1, TimeoutNow())
         node.flush()
@@ -210,20 +211,20 @@ class TestTarget:
         assert (node.core.role, node.core.term) == (RaftRole.PRE_CANDIDATE, 2)
 
     def test_a_stale_request_is_nothing(self, harness):
-        """The term of the leader that sent it is over."""
+        """TimeoutNow from an older term is ignored."""
         node = harness(term=5)
         node.hear(2, 4, TimeoutNow())
         assert (node.core.role, node.core.term) == (RaftRole.FOLLOWER, 5)
 
     def test_nobody_else_may_ask(self, harness):
-        """Only the leader that this node follows."""
+        """TimeoutNow is accepted only from the node's current leader."""
         node = harness()
         node.hear(2, 1, Heartbeat(1, 0))
         node.hear(3, 1, TimeoutNow())
         assert node.core.role is RaftRole.FOLLOWER
 
     def test_not_before_its_log_is_durable(self, harness, frame):
-        """The leader asks again."""
+        """TimeoutNow is ignored until the target's log is durable."""
         node = harness()
         node.hear(2, 1, AppendEntries(1, LogId(1, 1), 0, (frame(2, 1),)))
         node.hear(2, 1, TimeoutNow())
