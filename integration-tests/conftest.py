@@ -35,11 +35,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.fixture
 def rewrite(request: pytest.FixtureRequest) -> bool:
-    """Whether transcripts and pictures are to be written anew."""
+    """Whether to regenerate transcripts and screenshots."""
     return bool(request.config.getoption("--rewrite"))
 
 
 @pytest.fixture
 def outage_seconds(request: pytest.FixtureRequest) -> float:
-    """How long all routers are away."""
+    """How long all routers are unavailable."""
     return float(request.config.getoption("--outage-seconds"))

@@ -1,4 +1,4 @@
-"""The state outlives the cluster: routers save it, and an empty cluster takes it over."""
+"""Routers back up their state, and an empty cluster restores it."""
 
 from __future__ import annotations
 
@@ -34,8 +34,7 @@ metadata: {name: append}
 
 @pytest.mark.long
 async def test_a_new_cluster_goes_on_where_the_lost_one_was(tmp_path: Path) -> None:
-    """All disks are gone; pipelines and positions are not. What is left of the old cluster, which
-    comes back, saves nothing over the new one's state."""
+    """A new cluster restores pipelines and positions, and the old one cannot overwrite them."""
     output, kept = tmp_path / "written", tmp_path / "kept"
     kept.mkdir()
     services = {"NUMBERS_COUNT": str(COUNT), "APPEND_OUTPUT": str(output)}
@@ -76,7 +75,7 @@ async def test_a_new_cluster_goes_on_where_the_lost_one_was(tmp_path: Path) -> N
                 log = old.cluster.processes["router-1"].tail(200)
                 return (
                     log.count("another cluster or a newer leader is writing") == 2
-                )  # the state, and the documents
+                )  # One message for the state and one for the documents.
 
             await wait_until(refused, "the old cluster to be refused", timeout_seconds=30)
             await old.conveyor("backup", str(kept), expect=1)
@@ -86,8 +85,7 @@ async def test_a_new_cluster_goes_on_where_the_lost_one_was(tmp_path: Path) -> N
 
 
 async def test_what_was_applied_last_outlives_all_disks(tmp_path: Path) -> None:
-    """A pipeline that came after the last backup is there, one that was deleted is not; and what a
-    leader of the lost cluster writes late is refused."""
+    """Changes since the last backup are restored, and the old leader's late writes are fenced."""
     kept = tmp_path / "kept"
     saving = {"CONVEYOR_BACKUP__URL": str(kept)}
     saved = DocumentCatalog(open_store(str(kept)))

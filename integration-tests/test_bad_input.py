@@ -1,4 +1,4 @@
-"""Bad input of every kind in one cluster: each is named or set aside, and the rest goes on."""
+"""Each kind of bad input is reported or dead-lettered, and other work continues."""
 
 from __future__ import annotations
 
@@ -23,17 +23,17 @@ QUICK = "retry: {attempts: 2, backoff: 10ms, max: 20ms}"
 
 @dataclass(frozen=True)
 class Case:
-    """One pipeline with one thing wrong, and what becomes of it.
+    """A pipeline with one problem, and its expected result.
 
     Attributes:
-        name: Of the pipeline.
-        written: What reaches the sink.
-        dead: How many records are dead letters.
-        reason: What their reasons say, one of these each.
-        source: The service that is read.
-        transform: The service between, described by a document where it is not ours.
-        sink: The service that writes.
-        timeout: Of a call to the transform.
+        name: The pipeline's name.
+        written: The records that reach the sink.
+        dead: The number of dead letters.
+        reason: Each dead letter's reason contains one of these strings.
+        source: The source service.
+        transform: The transform service. One without the SDK is described by a document.
+        sink: The sink service.
+        timeout: The timeout of a call to the transform.
     """
 
     name: str
@@ -128,14 +128,14 @@ class World:
         self.output = directory / "output"
 
     def written(self, pipeline: str) -> list[int]:
-        """What a pipeline's sink was given, each once."""
+        """Return the distinct records that a pipeline's sink received."""
         path = self.output / pipeline
         return sorted(
             {int(line) for line in path.read_text().splitlines()} if path.exists() else ()
         )
 
     def dead_letters(self, pipeline: str) -> list[DeadLetter]:
-        """The dead letters of a pipeline, whichever sidecar met them."""
+        """Return a pipeline's dead letters from all sidecars."""
         return [
             letter
             for folder in self.directory.glob(f"*-sidecar/dead-letters/default~{pipeline}")
@@ -170,7 +170,7 @@ async def world(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[World
 async def test_a_bad_service_costs_its_own_records_and_nothing_else(
     world: World, case: Case
 ) -> None:
-    """Each pipeline completes; what could not be done is a dead letter with its reason."""
+    """Each pipeline completes, and each failed record is a dead letter with a reason."""
     await world.deployment.wait_for_phase(case.name, "Completed")
     letters = world.dead_letters(case.name)
     assert world.written(case.name) == case.written
@@ -181,7 +181,7 @@ async def test_a_bad_service_costs_its_own_records_and_nothing_else(
 
 
 async def test_a_service_that_only_claims_to_be_one_is_told_apart(world: World) -> None:
-    """Reflection lists a Transform that is not there: it is unhealthy and says why."""
+    """A service that advertises a Transform without implementing it is marked unhealthy."""
 
     async def unhealthy() -> bool:
         services = await world.deployment.registry.list_services()
@@ -196,7 +196,7 @@ async def test_a_service_that_only_claims_to_be_one_is_told_apart(world: World) 
 
 
 async def test_an_unknown_service_is_waited_for_by_name(world: World) -> None:
-    """A warning names the nearest; the pipeline is pending for that reason."""
+    """A pipeline with an unknown service is pending, and a warning suggests a similar name."""
     said = await world.deployment.apply(UNKNOWN.manifest)
     assert "did you mean 'keep'" in said
     await world.deployment.wait_for_phase("unknown", "Pending")
@@ -219,7 +219,7 @@ async def test_an_unknown_service_is_waited_for_by_name(world: World) -> None:
 async def test_a_refused_manifest_says_why_and_changes_nothing(
     world: World, manifest: str, message: str
 ) -> None:
-    """Nothing of the file is applied, not even the document before the bad one."""
+    """One invalid document prevents the whole file from being applied."""
     good = LATER.manifest.replace("later", "beside-a-bad-one")
     said = await world.deployment.apply(f"{good}\n---\n{manifest}", expect=1)
     assert message in said
@@ -227,7 +227,7 @@ async def test_a_refused_manifest_says_why_and_changes_nothing(
 
 
 async def test_everything_else_goes_on(world: World) -> None:
-    """After all that a new pipeline over the same processes runs to its end; none has died."""
+    """After all the bad input, no process has died and a new pipeline completes."""
     await world.deployment.apply(LATER.manifest)
     await world.deployment.wait_for_phase("later", "Completed")
     assert world.written("later") == EVERYTHING

@@ -1,4 +1,4 @@
-"""One of two instances behind an ordered edge fails for every record, and then recovers."""
+"""One of two instances on an ordered edge fails for every record, and then recovers."""
 
 from __future__ import annotations
 

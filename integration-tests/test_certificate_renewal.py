@@ -1,4 +1,4 @@
-"""Certificates that the cluster has issued end, and so does its authority, while records flow."""
+"""Certificates and the cluster's CA expire while records flow."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from conveyor_cli.processes import wait_until
 pytestmark = [pytest.mark.asyncio, pytest.mark.long, pytest.mark.timeout(400)]
 DAY_S = 86_400
 LIFE_S = 30
-"""Raft looks at its files every ten seconds, and has to find the new ones in time."""
+"""Raft reloads its files every ten seconds, and must find the new ones in time."""
 ROUTERS = ("one", "two", "three")
 SIDECARS = {"four": "endless_source", "five": "append_sink"}
 ROUTER = (
@@ -36,7 +36,7 @@ HOLDERS = {
     **dict.fromkeys((*ROUTERS, *SIDECARS), "data/identity"),
     "six": ".config/conveyor/identity",
 }
-"""Where each machine has its certificate; on the last one an operator works."""
+"""The identity directory of each machine. The last machine is an operator's."""
 THREE_ROUTERS = (
     "for _ in {1..90}; do conveyor status 2>&1 | grep -c follower | grep -x 2 && break; sleep 0.5;"
     " done"
@@ -44,7 +44,7 @@ THREE_ROUTERS = (
 
 
 class Cluster:
-    """Three routers, a pipeline between two sidecars, and an operator, all in by tokens."""
+    """Three routers, two sidecars and an operator, all joined with tokens."""
 
     def __init__(self, machines: Machines, directory: Path) -> None:
         self.type = machines.type
@@ -72,7 +72,7 @@ class Cluster:
         self.type("six", "conveyor apply -f ../steady.yaml")
 
     def shared_clock(self, *places: str) -> wall_clock.WallClock:
-        """Return the wall clock of all that is started on these machines from now on."""
+        """Return a wall clock for all processes started later on these machines."""
         library = wall_clock.build(self._directory)
         if isinstance(library, str):
             pytest.skip(library)
@@ -88,14 +88,14 @@ class Cluster:
             self.type(place, f"kill -9 {process}; wait {process}")
 
     def start_routers(self, settings: str = "") -> None:
-        """All at once; the first one's operator logs in anew."""
+        """Start all routers, and log in again on the first."""
         for number, place in enumerate(ROUTERS, 1):
             self.type(place, settings + ROUTER.format(n=number, join=""))
         self.type("one", "until conveyor login --data-dir data 2> /dev/null; do sleep 0.5; done")
         assert self.type("one", THREE_ROUTERS) == ["2"]
 
     async def logs(self, place: str, words: str) -> None:
-        """Wait until a sidecar has said something."""
+        """Wait until a sidecar's log contains `words`."""
         log = self._directory / place / "sidecar.log"
         await wait_until(lambda: words in log.read_text(), words, timeout_seconds=60)
 
@@ -104,7 +104,7 @@ class Cluster:
         return x509.load_pem_x509_certificates(path.read_bytes())
 
     async def outlive_certificates(self) -> None:
-        """Have records flow and commands answered until all certificates of now have expired."""
+        """Check that records flow and commands work until all current certificates have expired."""
         ends = max(self.read(place, "certificate")[0].not_valid_after_utc for place in HOLDERS)
         assert ends.timestamp() <= time.time() + LIFE_S
         expired = False
@@ -118,7 +118,7 @@ class Cluster:
             assert self.read(place, "certificate")[0].not_valid_after_utc > ends, place
 
     def restart_routers(self, authorities: str, key: str) -> None:
-        """One after the other, with an authority in files."""
+        """Restart the routers one at a time, with the CA in the given files."""
         for number, place in enumerate(ROUTERS, 1):
             self.type(place, "kill $ROUTER; wait $ROUTER")
             files = f"CONVEYOR_SECURITY__CA=../{authorities} CONVEYOR_SECURITY__CA_KEY=../{key} "
@@ -144,7 +144,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
 async def test_everybody_renews_his_certificate_while_he_runs(
     cluster: Cluster, streams: str
 ) -> None:
-    """Routers, sidecars and the command, over either carrier: nothing is lost, no command fails."""
+    """Routers, sidecars and the CLI renew their certificates without errors or lost records."""
     cluster.start(streams=streams)
     await cluster.flow.goes_on()
     await cluster.outlive_certificates()
@@ -153,7 +153,7 @@ async def test_everybody_renews_his_certificate_while_he_runs(
 
 
 async def test_the_authority_that_the_cluster_has_made_is_replaced(cluster: Cluster) -> None:
-    """By the steps of docs/security.md; no sidecar is restarted, and nobody logs in again."""
+    """Rotating the CA as in docs/security.md needs no sidecar restart and no new login."""
     cluster.start(streams="true")
     await cluster.flow.goes_on()
     for command in (
@@ -180,7 +180,7 @@ async def test_the_authority_that_the_cluster_has_made_is_replaced(cluster: Clus
 
 
 async def test_an_authority_that_was_stolen_is_dropped_at_once(cluster: Cluster) -> None:
-    """By the steps of docs/security.md: the pipeline pauses, and loses nothing."""
+    """Replacing a compromised CA as in docs/security.md pauses the pipeline and loses nothing."""
     cluster.start(streams="true", life_s=3_600)
     await cluster.flow.goes_on()
     cluster.type("one", "conveyor authority ../new")
@@ -203,8 +203,9 @@ async def test_an_authority_that_was_stolen_is_dropped_at_once(cluster: Cluster)
 
 
 async def test_a_cluster_is_started_after_a_long_weekend(cluster: Cluster) -> None:
-    """Routers need nothing; sidecars and people are told that they need tokens. A proxy for the
-    web, where nobody listens, is in nobody's way.
+    """After all certificates expire, routers recover, and other members are told to use tokens.
+
+    An unreachable `HTTPS_PROXY` has no effect.
     """
     clock = cluster.shared_clock(*PLACES)
     for place in PLACES:
@@ -227,8 +228,9 @@ async def test_a_cluster_is_started_after_a_long_weekend(cluster: Cluster) -> No
 async def test_a_sidecar_whose_certificate_expires_while_it_runs_joins_again(
     cluster: Cluster,
 ) -> None:
-    """The routers were away for too long. One has its token in a file, and needs no restart, nor
-    does its further process; the other has none, and says so.
+    """A sidecar with a token file rejoins without a restart, and one without it logs the fix.
+
+    The certificates expire during a long router outage. The first sidecar has two workers.
     """
     clock = cluster.shared_clock(*PLACES)
     cluster.start(streams="true", life_s=3 * DAY_S)
@@ -258,8 +260,8 @@ async def test_a_sidecar_whose_certificate_expires_while_it_runs_joins_again(
     )
     await cluster.logs("four", '-2","event":"heartbeat works again')
     assert cluster.type("one", healthy) == ["3"]
-    # Partitions have moved, and begin at their committed positions: each has to catch up before
-    # the source ends, which counts as sent what its last run has reached.
+    # Moved partitions resume from their committed positions. Each must catch up before the source
+    # ends, because the source reports the offset of its last run as the number sent.
     await asyncio.sleep(3)
     seen = set(cluster.flow.written)
     await wait_until(
@@ -271,7 +273,7 @@ async def test_a_sidecar_whose_certificate_expires_while_it_runs_joins_again(
 
 
 async def test_an_authority_that_has_expired_is_replaced(cluster: Cluster) -> None:
-    """A router says how; the pipeline goes on where it was."""
+    """A router explains how to replace an expired CA, and the pipeline then resumes."""
     clock = cluster.shared_clock(*PLACES)
     cluster.start(streams="true", life_s=3 * DAY_S)
     await cluster.flow.goes_on()
@@ -293,7 +295,7 @@ async def test_an_authority_that_has_expired_is_replaced(cluster: Cluster) -> No
 
 
 async def test_an_authority_that_was_taken_out_too_early_is_put_back(cluster: Cluster) -> None:
-    """Sidecars name authorities as a cause, and come back without a restart."""
+    """Sidecars report a CA mismatch, and reconnect without a restart once it is fixed."""
     cluster.start(streams="true", life_s=3 * DAY_S)
     await cluster.flow.goes_on()
     cluster.type("one", "conveyor authority ../new; cp data/identity/authority-key.pem ../old.key")
@@ -315,7 +317,7 @@ async def test_an_authority_that_was_taken_out_too_early_is_put_back(cluster: Cl
 
 
 async def test_a_newcomer_with_a_wrong_clock_is_told_to_look_at_it(cluster: Cluster) -> None:
-    """An hour behind or ahead; the attempts do not use the token up."""
+    """A login with the clock an hour off reports the skew and does not use up the token."""
     clock = cluster.shared_clock("two")
     cluster.type("one", "export CERTIFICATE_SECONDS=3600; " + ROUTER.format(n=1, join=""))
     cluster.type("one", "until conveyor login --data-dir data 2> /dev/null; do sleep 0.5; done")
@@ -326,7 +328,7 @@ async def test_a_newcomer_with_a_wrong_clock_is_told_to_look_at_it(cluster: Clus
 
 
 async def test_a_sidecar_and_a_router_come_back_at_other_addresses(cluster: Cluster) -> None:
-    """Certificates have no addresses. A router that has joined by a token needs `--peers` then."""
+    """Certificates stay valid at a new address, though a router then needs `--peers`."""
     cluster.start(streams="true", life_s=3 * DAY_S)
     await cluster.flow.goes_on()
     cluster.switch_off("three", "five")

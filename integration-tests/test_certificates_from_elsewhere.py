@@ -1,4 +1,4 @@
-"""Certificates as cert-manager makes them, in files as Kubernetes and editors leave them."""
+"""Certificates in cert-manager's format load from files as Kubernetes and editors write them."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ FORMS: dict[str, Callable[[bytes], bytes]] = {
     "byte order mark": lambda block: b"\xef\xbb\xbf" + block,
     "comment": lambda block: "# Issuer: Zürich\n".encode() + block,
 }
-"""What is done to each block, before several are put into a file as `cat` does it."""
+"""Transformations of each PEM block, applied before the blocks are concatenated."""
 ANN = Principal(Role.OPERATOR, "ann")
 FIRST_LIFE_S = 60
 
@@ -70,7 +70,7 @@ class Issuer:
 
 
 def mount(folder: Path, files: dict[str, bytes]) -> IdentityFiles:
-    """Write a secret as a kubelet does: into a new folder, to which a link is turned."""
+    """Write a secret as the kubelet does: into a new directory, then switch a symlink."""
     version = f"..{time.monotonic_ns()}"
     for name, content in files.items():
         write_whole(folder / version / name, content, private=True)
@@ -107,7 +107,7 @@ def test_a_short_key_is_refused(tmp_path: Path) -> None:
 @pytest.mark.asyncio
 @pytest.mark.parametrize("streams", ["true", "false"])
 async def test_a_cluster_outlives_its_first_files(streams: str, tmp_path: Path) -> None:
-    """For a while each new certificate lies beside the old key; no record is lost."""
+    """No record is lost while a new certificate is briefly paired with the old key."""
     if reason := namespaces.why_not():
         pytest.skip(reason)
     routers = ("one", "two", "three")

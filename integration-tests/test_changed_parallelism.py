@@ -1,4 +1,4 @@
-"""A transform with a state gets more instances and fewer while records flow, and stays exact."""
+"""A stateful transform stays exactly-once while it is scaled up and down."""
 
 from __future__ import annotations
 
@@ -31,14 +31,14 @@ spec:
 """
 PRODUCTS = 30
 LATEST = 300
-"""So many rows tell which instances work."""
+"""The number of recent rows that show which instances are active."""
 
 
 @pytest.mark.long
 async def test_counts_and_windows_are_exact_from_one_instance_to_three_to_two(
     tmp_path: Path, postgresql: str
 ) -> None:
-    """One of the three is killed, and one of the two with its sidecar."""
+    """Results stay exact although an instance is killed after each change of parallelism."""
     path, end = tmp_path / "results.sqlite", tmp_path / "end"
     table = sqlite3.connect(path, timeout=30)
     with table:
@@ -51,12 +51,12 @@ async def test_counts_and_windows_are_exact_from_one_instance_to_three_to_two(
     }
 
     def counters() -> list[str]:
-        """Return the sidecar by which each sale was counted."""
+        """Return the sidecar that counted each sale."""
         found = table.execute("SELECT value FROM results WHERE kind = 'count' ORDER BY rowid")
         return [sidecar for (sidecar,) in found]
 
     async def working(instances: int) -> str:
-        """Wait until so many work; return the name of one."""
+        """Wait until `instances` instances are active, and return the name of one."""
         due = len(counters()) + LATEST
         await wait_until(
             lambda: len(found := counters()) >= due and len(set(found[-LATEST:])) == instances,

@@ -1,6 +1,6 @@
-"""Services and sidecars that stop, and documents that change: each record is written exactly once.
+"""Graceful stops and manifest changes do not lose or duplicate records.
 
-The sink writes each record as soon as it has handled it, and recognises none that comes again.
+The sink writes each record immediately and does not deduplicate.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ COUNT = 400
 
 
 async def flowing(running: Deployment, directory: Path, sinks: int) -> list[Path]:
-    """Start the source and so many slow sinks, and wait until each has written something."""
+    """Start the source and the slow sinks, and wait until each sink has written records."""
     kinds = ["sink"] * sinks
     outs = await slow_services.start(running, directory, *kinds, count=COUNT, seconds=0.03)
     await running.apply_documents(PIPELINE)
@@ -40,7 +40,7 @@ async def flowing(running: Deployment, directory: Path, sinks: int) -> list[Path
 
 
 async def test_a_slow_sink_that_is_away_for_a_while_gets_each_record_once(tmp_path: Path) -> None:
-    """Its service is stopped in the middle of a frame, and is the only one."""
+    """Stopping the only sink in the middle of a frame duplicates no record."""
     async with deployed(tmp_path, routers=1) as running:
         (out,) = await flowing(running, tmp_path, sinks=1)
         service = running.cluster.processes["sink-0"]
@@ -54,7 +54,7 @@ async def test_a_slow_sink_that_is_away_for_a_while_gets_each_record_once(tmp_pa
 
 
 async def test_sidecars_of_slow_sinks_are_restarted_one_by_one(tmp_path: Path) -> None:
-    """Others go on meanwhile; what waits at the one that stops goes to them."""
+    """Records queued at a stopping sidecar move to the other sink without duplicates."""
     async with deployed(tmp_path, routers=1) as running:
         outs = await flowing(running, tmp_path, sinks=2)
         for number in range(2):
@@ -69,7 +69,7 @@ async def test_sidecars_of_slow_sinks_are_restarted_one_by_one(tmp_path: Path) -
 async def test_a_sidecar_does_not_wait_for_a_stage_that_has_lost_its_service(
     tmp_path: Path,
 ) -> None:
-    """The sink's sidecar is there, but nobody who could end what the source has read."""
+    """A sidecar stops promptly if no downstream service can acknowledge its records."""
     async with deployed(tmp_path, routers=1) as running:
         (out,) = await flowing(running, tmp_path, sinks=1)
         for service in ("sink-0", "source"):
@@ -93,7 +93,7 @@ async def test_a_sidecar_does_not_wait_for_a_stage_that_has_lost_its_service(
 
 
 async def test_a_changed_document_repeats_no_record(tmp_path: Path) -> None:
-    """Settings of a stage change while its slow sink is at work, one of them the instances."""
+    """Changing a busy stage's settings, including its parallelism, duplicates no record."""
     async with deployed(tmp_path, routers=1) as running:
         outs = await flowing(running, tmp_path, sinks=2)
         for settings in ("timeout: 20s", "retry: {attempts: 7}", "parallelism: 1"):

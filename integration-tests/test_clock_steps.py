@@ -1,4 +1,4 @@
-"""Clocks that are set an hour ahead or back, in a cluster whose processes have certificates."""
+"""Wall clocks jump by an hour in a cluster with mutual TLS."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ENDPOINT = "conveyor-router:50051"
 @pytest.mark.asyncio
 @pytest.mark.timeout(600)
 async def test_a_clock_that_is_set_costs_no_record(tmp_path: Path) -> None:
-    """That of the router, then that of a sidecar, which is also started with a wrong one."""
+    """No record is lost when a router's or a sidecar's clock jumps, or is wrong at start-up."""
     library = wall_clock.build(tmp_path)
     if reason := namespaces.why_not() or (library if isinstance(library, str) else ""):
         pytest.skip(reason)
@@ -40,7 +40,7 @@ async def test_a_clock_that_is_set_costs_no_record(tmp_path: Path) -> None:
         pods.router(CONVEYOR_INSECURE="false", **clocks["router"].environment)
 
         async def done(*arguments: str) -> str:
-            """Repeat a command until it works; return what it says."""
+            """Repeat a command until it succeeds, and return its output."""
             said = ""
 
             async def works() -> bool:

@@ -1,4 +1,4 @@
-"""Three routers by the documented flags: what is acknowledged survives every kill."""
+"""In a cluster of three routers, acknowledged commands survive every kill."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.asyncio
 
 
 class Writer:
-    """Writes commands one after the other and remembers which were acknowledged."""
+    """Writes commands one at a time, and tracks which were acknowledged."""
 
     def __init__(self, deployment: Deployment) -> None:
         self._deployment = deployment
@@ -39,7 +39,7 @@ class Writer:
 
 
 async def test_three_routers_form_one_cluster(tmp_path: Path) -> None:
-    """Each member says the same of the cluster, and the command line shows it."""
+    """All members report the same cluster, and the CLI shows it."""
     async with deployed(tmp_path) as deployment:
         for router in deployment.routers:
             await deployment.caught_up(router)
@@ -50,7 +50,7 @@ async def test_three_routers_form_one_cluster(tmp_path: Path) -> None:
 
 
 async def test_a_single_router_is_a_cluster_of_one(tmp_path: Path) -> None:
-    """No peers: it elects itself, serves, and finds its data after kill -9."""
+    """A router without peers elects itself, and keeps its data after `kill -9`."""
     async with deployed(tmp_path, routers=1) as deployment:
         writer = Writer(deployment)
         await writer.write(10)
@@ -62,7 +62,7 @@ async def test_a_single_router_is_a_cluster_of_one(tmp_path: Path) -> None:
 
 
 async def test_killing_leader_and_follower_loses_nothing(tmp_path: Path) -> None:
-    """kill -9 of the leader, then of a follower, while commands are written."""
+    """No acknowledged command is lost when the leader and then a follower are killed."""
     async with deployed(tmp_path) as deployment:
         writer = Writer(deployment)
         await writer.write(20)

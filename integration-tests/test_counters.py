@@ -1,4 +1,4 @@
-"""The totals of `conveyor status` while sidecars and routers come and go."""
+"""The totals of `conveyor status` across sidecar restarts."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ spec: {source: numbers, sink: append}
 
 
 async def counted(running: Deployment) -> tuple[list[int], bool]:
-    """What the stages have taken in, and whether that is all."""
+    """Return each stage's input count, and whether the counts are complete."""
     status = await running.admin.pipeline_status("numbers")
     return [stage.total.records_in for stage in status.stages], status.counters_complete
 
@@ -27,7 +27,7 @@ async def counted(running: Deployment) -> tuple[list[int], bool]:
 @pytest.mark.asyncio
 @pytest.mark.long
 async def test_totals_are_complete_or_say_since_when(tmp_path: Path) -> None:
-    """A restart loses no count; after a kill the pipeline's line says what may be missing."""
+    """A restart loses no counts, and after a kill the status says since when they are complete."""
     environment = {
         "NUMBERS_COUNT": "500",
         "APPEND_OUTPUT": str(tmp_path / "written"),

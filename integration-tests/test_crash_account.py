@@ -1,4 +1,4 @@
-"""The crash matrix believes its account and its failpoints: both are held to planted trouble."""
+"""The crash matrix's counting and failpoints detect deliberately injected problems."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from conveyor_sdk.state import State
 
 
 def test_what_is_lost_doubled_or_invented_is_counted_exactly(tmp_path: Path) -> None:
-    """Over all sink processes together; a damaged record and one of nobody are phantoms."""
+    """Counts cover all sink processes, and corrupt or unknown records count as phantoms."""
     first, second = SinkFile(tmp_path / "sink-1", 5), SinkFile(tmp_path / "sink-2", 5)
     first.write([make_record("a", number) for number in range(5)])
     first.write([make_record("b", number) for number in (0, 1, 3)])
@@ -46,7 +46,7 @@ def test_what_is_lost_doubled_or_invented_is_counted_exactly(tmp_path: Path) -> 
 
 
 def test_rows_of_a_table_are_counted_like_writes(tmp_path: Path) -> None:
-    """Those that were not committed are not there, and neither is half a line of a file."""
+    """Uncommitted rows and incomplete lines are not counted."""
     make_table(tmp_path)
     with sqlite3.connect(tmp_path / TABLE) as table:
         write_rows([make_record("a", number) for number in (0, 1, 1)], table)
@@ -61,7 +61,7 @@ def test_rows_of_a_table_are_counted_like_writes(tmp_path: Path) -> None:
 
 
 def test_a_record_that_is_counted_twice_leaves_a_gap(tmp_path: Path) -> None:
-    """Though each record is written once."""
+    """Double counting in the state is detected even if each record is written once."""
     database = SqliteDatabase(tmp_path / "state.sqlite")
     records = [make_record(partition, number) for number in range(3) for partition in "ab"]
     with database.transaction() as transaction:
@@ -74,7 +74,9 @@ def test_a_record_that_is_counted_twice_leaves_a_gap(tmp_path: Path) -> None:
 
 
 def test_a_reader_misses_rows_of_an_abandoned_transaction() -> None:
-    """Even if the same records are written before it looks again."""
+    """The reader detects rolled-back rows even if the records are rewritten before its next
+    poll.
+    """
     one, other = (make_record("a", number) + bytes(4) for number in (0, 1))
     reader, kept = ConcurrentReader(2), stamped([one])
     reader.see(kept)
@@ -87,12 +89,11 @@ def test_a_reader_misses_rows_of_an_abandoned_transaction() -> None:
 
 
 def test_an_account_without_any_writer_has_lost_everything(tmp_path: Path) -> None:
-    """And not nothing."""
     assert Account(tmp_path, 5).balance().lost == 10
 
 
 def test_new_records_are_those_that_had_not_been_read(tmp_path: Path) -> None:
-    """By any of the source processes."""
+    """A record is new only if no source process had read it."""
     first, second = SourceFile(tmp_path / "source-1"), SourceFile(tmp_path / "source-2")
     first.note("a", 3)
     second.note("a", 2)
@@ -106,7 +107,7 @@ def test_new_records_are_those_that_had_not_been_read(tmp_path: Path) -> None:
 
 
 def test_a_failpoint_harms_once_and_at_its_hit(tmp_path: Path) -> None:
-    """Whoever else reaches it later is spared; listeners survive a cut, connections do not."""
+    """A failpoint triggers only once, and a cut closes connections but not listeners."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
         client = socket.create_connection(("127.0.0.1", port))
@@ -134,7 +135,7 @@ def test_a_failpoint_harms_once_and_at_its_hit(tmp_path: Path) -> None:
 
 
 def test_a_cut_reaches_the_unix_socket_that_carries_the_records(tmp_path: Path) -> None:
-    """To the victim's process and no other; the pairs by which event loops wake up are spared."""
+    """A cut closes Unix sockets to the victim only, and spares event loops' socket pairs."""
     name = f"\0crash-account-{os.getpid()}"
     with socket.socket(socket.AF_UNIX) as listener, socket.socket(socket.AF_UNIX) as client:
         listener.bind(name)
@@ -155,7 +156,7 @@ def test_a_cut_reaches_the_unix_socket_that_carries_the_records(tmp_path: Path) 
 
 
 def test_the_quick_matrix_has_every_step_and_every_harm() -> None:
-    """Twenty-eight of 648: every step, every harm, and those of a process to every target."""
+    """The quick subset covers every step and fault, and each process fault on every destination."""
     assert (len(CASES), len(NAMED), len(set(QUICK))) == (648, 648, 28)
     assert sum(case.exactly_once for case in QUICK if case.harm != "power") >= 20
     assert {(case.harm, case.target) for case in QUICK} >= set(product(PROCESS_HARMS, TARGETS))
@@ -179,7 +180,7 @@ def test_the_quick_matrix_has_every_step_and_every_harm() -> None:
 async def test_a_service_that_breaks_the_promise_is_caught(
     name: str, flaw: str, verdict: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With real processes, in a case that is good without the flaw."""
+    """A case that normally passes fails when a service has a deliberate flaw."""
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parent))  # for the fork server
     (outcome,) = await run_all([NAMED[name]._replace(flaw=flaw)], tmp_path, Servers())
     if outcome.skipped:

@@ -1,6 +1,6 @@
-"""Routers with default settings under a crowd of sidecars and pipelines, and without their leader.
+"""Routers with default settings survive leader kills with many sidecars and pipelines.
 
-`CROWD=1000 KILLS=12 pytest integration-tests/test_crowded_routers.py` is the same in large.
+Run the large form with `CROWD=1000 KILLS=12 pytest integration-tests/test_crowded_routers.py`.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ spec: {source: numbers, sink: append}
 
 @pytest.mark.timeout(60 + 60 * KILLS)
 async def test_leaders_are_killed_and_nobody_is_taken_for_dead(tmp_path: Path) -> None:
-    """Sidecars live on, records flow, and each of them arrives."""
+    """No sidecar's lease expires and no record is lost while leaders are killed."""
     default = RouterSettings(node_id=1).cluster
     settings = {
         "CONVEYOR_CLUSTER__ELECTION_TIMEOUT_MS": str(default.election_timeout_ms),
@@ -61,7 +61,7 @@ async def test_leaders_are_killed_and_nobody_is_taken_for_dead(tmp_path: Path) -
 
 
 async def flow(running: Deployment, output: Path) -> None:
-    """Start a pipeline whose records take as long as the kills."""
+    """Start a pipeline that runs for as long as the kills take."""
     facts = {"NUMBERS_COUNT": str(COUNT), "NUMBERS_PER_SECOND": "400", "APPEND_OUTPUT": str(output)}
     for name in ("numbers_source", "append_sink"):
         command = app(name)

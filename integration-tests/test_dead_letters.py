@@ -1,4 +1,4 @@
-"""Records that fail for good, from the first failure to the redrive."""
+"""Dead letters, from the first failure to the redrive."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ spec:
 
 @contextlib.asynccontextmanager
 async def started_again(process: LocalProcess) -> AsyncIterator[list[int]]:
-    """Start a process again whenever it has ended, as a supervisor would; yields the exit codes."""
+    """Restart a process whenever it exits, as a supervisor would; yield its exit codes."""
     codes: list[int] = []
 
     async def watch() -> None:
@@ -50,7 +50,7 @@ async def started_again(process: LocalProcess) -> AsyncIterator[list[int]]:
 
 @pytest.mark.timeout(240)
 async def test_letters_are_found_shown_and_redriven(tmp_path: Path) -> None:
-    """One record kills its service, three are refused; once that is mended, all arrive."""
+    """A poison record and three rejected records are listed, and arrive after a redrive."""
     output, mended = tmp_path / "shelf.txt", tmp_path / "mended"
     environment = {
         "SHELF_OUTPUT": str(output),
@@ -60,7 +60,7 @@ async def test_letters_are_found_shown_and_redriven(tmp_path: Path) -> None:
     }
 
     def written() -> set[int]:
-        """At least once: a stage that loses its service for a while begins anew."""
+        """Return distinct numbers, because a stage that loses its service may redeliver."""
         return set(map(int, output.read_text().split()))
 
     async def completed() -> bool:

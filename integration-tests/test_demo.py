@@ -1,4 +1,4 @@
-"""The one-month form of the demo: real flights, a leader and a transform killed on the way."""
+"""The demo with one month of flights, in which a leader and a transform are killed."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_one_month_loses_nothing(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_an_interrupt_leaves_no_process_behind(tmp_path: Path) -> None:
-    """Ctrl-C stops everything and says so."""
+    """Ctrl-C stops every process, and the demo exits with code 130."""
     command = [sys.executable, str(DEMO), "--months", "1", "--out", str(tmp_path)]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as demo:
         logs = tmp_path / "logs"

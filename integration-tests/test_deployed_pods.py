@@ -1,4 +1,4 @@
-"""What `deploy/manifests` says, run as pods: each with a network, and names as in Kubernetes."""
+"""Run `deploy/manifests` as pods, with their own networks and Kubernetes DNS names."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ Data = dict[str, Any]
 
 
 def document(file: str, kind: str) -> Data:
-    """The only one of its kind in a manifest."""
+    """Return the only document of a kind in a manifest file."""
     documents = yaml.safe_load_all((ROOT / "deploy" / "manifests" / file).read_text())
     (found,) = (one for one in documents if one["kind"] == kind)
     return dict(found)
@@ -51,9 +51,9 @@ done
 cd /
 exec "$@"
 """
-"""A root that cannot be written, but for the pod's folder, where its volumes are."""
+"""Makes the root file system read-only, except the pod's directory with its volumes."""
 MORE = 2
-"""Routers that are added, or pods with sidecars."""
+"""The number of extra hosts, for added routers or for pods with sidecars."""
 COUNT = 50
 PIPELINE: Data = {
     "metadata": {"name": "sample"},
@@ -68,7 +68,7 @@ def possible() -> None:
 
 
 class Pods:
-    """One for each router, and further ones; each has its own `/var/run/secrets`."""
+    """The routers' pods and extra pods, each with its own `/var/run/secrets`."""
 
     def __init__(self, cluster: LocalCluster, hosts: Sequence[Host], api: KubernetesApi) -> None:
         self.cluster = cluster
@@ -92,7 +92,7 @@ class Pods:
         namespace: str = "default",
         index: int = 0,
     ) -> LocalProcess:
-        """Start a container with its variables; its data are in a folder of the pod's name."""
+        """Start a container with its environment, and its data in the pod's directory."""
         spec = workload["spec"]["template"]["spec"]
         fields = {
             "metadata.name": pod,
@@ -121,12 +121,12 @@ class Pods:
         return process
 
     def within(self, host: Host, pod: str, *words: str) -> list[str]:
-        """Return the command that runs these words where a pod is, with its `/var/run`."""
+        """Return a command that runs `words` in a pod, with the pod's `/var/run`."""
         # `ip netns exec` gives the process mounts of its own.
         return host.command("sh", "-ec", MOUNTS, f"{self.cluster.directory}/{pod}", *words)
 
     def execute(self, *words: str, number: int = 1) -> str:
-        """Run a command of ours in a router's pod; return what it says."""
+        """Run a Conveyor command in a router's pod, and return its output."""
         name, pod = f"command-{len(self.cluster.processes)}", f"{ROUTER}-{number}"
         data = f"{self.cluster.directory}/{pod}/data"
         typed = [program(words[0]), *(word.replace("/data", data) for word in words[1:])]
@@ -143,7 +143,8 @@ async def pods(tmp_path: Path) -> AsyncIterator[Pods]:
     with network(len(NUMBERS) + MORE) as hosts:
         names = {f"{ROUTER}-{n}.{peers}.{domain}": host.address for n, host in enumerate(hosts, 1)}
         names[f"{ROUTER}.{domain}"] = hosts[0].address
-        names[f"{ROUTER}.default.svc.cluster.local"] = hosts[0].address  # as the controller says it
+        # The name that the controller uses.
+        names[f"{ROUTER}.default.svc.cluster.local"] = hosts[0].address
         names[f"{API}.cluster.local"] = hosts[0].address
         (folder := tmp_path / "api").mkdir()
         at = hosts[0].within(lambda: socket.create_server((hosts[0].address, 0)))
@@ -153,12 +154,12 @@ async def pods(tmp_path: Path) -> AsyncIterator[Pods]:
 
 
 def said(host: Host, address: str, probe: Data) -> bool:
-    """Ask as the kubelet does, over the network."""
+    """Run a probe over the network, as the kubelet does."""
     return host.within(lambda: is_serving(f"{address}:{probe['grpc']['port']}", probe))
 
 
 async def ready(pods: Pods, number: int, container: Data = CONTAINER) -> None:
-    """Wait until the kubelet, on the first host, finds what runs on another ready."""
+    """Wait until a pod's readiness probe succeeds from the first host."""
     await wait_until(
         lambda: said(pods.hosts[0], pods.hosts[number - 1].address, container["readinessProbe"]),
         f"pod {number} to be ready",
@@ -167,7 +168,7 @@ async def ready(pods: Pods, number: int, container: Data = CONTAINER) -> None:
 
 
 def leads(host: Host) -> bool:
-    """Whether the router of a host says that it leads."""
+    """Return whether a host's router is the leader."""
 
     def page() -> bool:
         with urllib.request.urlopen("http://127.0.0.1:9100/metrics", timeout=5) as answer:
@@ -177,7 +178,7 @@ def leads(host: Host) -> bool:
 
 
 def with_services(pods: Pods) -> tuple[Data, Path]:
-    """Start two pods with services and sidecars; return such a sidecar, and where records end."""
+    """Start two pods with services and sidecars; return the sidecar spec and the output file."""
     (sidecar,) = SERVICE["spec"]["template"]["spec"]["initContainers"]
     output = pods.cluster.directory / "written"
     source, sink = pods.hosts[len(NUMBERS) :]
@@ -195,8 +196,10 @@ def with_services(pods: Pods) -> tuple[Data, Path]:
 
 @pytest.mark.asyncio
 async def test_routers_and_sidecars_find_each_other_and_get_ready(pods: Pods) -> None:
-    """By the names, secrets and probes of the manifests; records pass between two pods; the leader
-    takes backups though its root cannot be written, and hands over when it is stopped.
+    """The manifests' names, secrets and probes yield a working cluster.
+
+    Records pass between two pods. The leader takes backups despite its read-only root, and
+    transfers leadership when it is stopped.
     """
     backups = {"name": "CONVEYOR_BACKUP__URL", "value": "/data/backups"}
     saving = {**CONTAINER, "env": [*CONTAINER["env"], backups]}
@@ -216,7 +219,8 @@ async def test_routers_and_sidecars_find_each_other_and_get_ready(pods: Pods) ->
 
     # The controller is an operator by its service account.
     (controller,) = CONTROLLER["spec"]["template"]["spec"]["containers"]
-    controller = json.loads(json.dumps(controller).replace("9102", "9103"))  # beside a router
+    # It shares a host with a router.
+    controller = json.loads(json.dumps(controller).replace("9102", "9103"))
     pods.run(pods.hosts[1], "controller", CONTROLLER, controller, namespace="conveyor")
     await ready(pods, 2, controller)
     pods.api.create("pipelines", {"apiVersion": API_VERSION, "kind": "Pipeline", **PIPELINE})
@@ -235,7 +239,7 @@ async def test_routers_and_sidecars_find_each_other_and_get_ready(pods: Pods) ->
 
     (leader,) = (number for number in NUMBERS if leads(pods.hosts[number - 1]))
     assert await asyncio.to_thread(routers[leader - 1].stop) == 0
-    # It knows who leads now, before it ends.
+    # The old leader learns of its successor before it exits.
     assert f"node {leader} is following node" in routers[leader - 1].log.read_text()
 
 
@@ -264,7 +268,7 @@ async def test_the_stop_hook_hands_over_and_commands_have_room(pods: Pods) -> No
 @pytest.mark.long
 @pytest.mark.asyncio
 async def test_routers_are_added_as_the_manual_says(pods: Pods) -> None:
-    """As a StatefulSet does it: the new ones first, then the others, one after the other."""
+    """Routers are added in StatefulSet order: the new ones start, then the others restart."""
     routers = {number: pods.router(number, CONTAINER) for number in NUMBERS}
     for number in NUMBERS:
         await ready(pods, number)
@@ -284,7 +288,7 @@ async def test_routers_are_added_as_the_manual_says(pods: Pods) -> None:
         words += ["--add", member]
     await asyncio.to_thread(pods.execute, *words)
     for number in new:
-        # One that had found a cluster that did not know it has ended; the kubelet starts it again.
+        # A router exits if the cluster does not know it yet. The kubelet would restart it.
         if routers[number].exit_code is not None:
             routers[number] = pods.router(number, container)
         await ready(pods, number)

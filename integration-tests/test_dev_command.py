@@ -1,4 +1,4 @@
-"""`conveyor new` and `conveyor dev` as a newcomer uses them: real processes, one folder."""
+"""`conveyor new` and `conveyor dev` with real processes, as a new user runs them."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ WAIT_S = 40.0
 
 
 def rows(project: Path) -> list[tuple[str, float]]:
-    """Return what the sink has written; a pipeline keeps no order unless it is told to."""
+    """Return the sink's rows, sorted because the pipeline is unordered."""
     with contextlib.closing(sqlite3.connect(project / "sales.sqlite")) as database:
         try:
             return sorted(database.execute("SELECT product, total FROM sales"))
@@ -68,9 +68,9 @@ def left_behind(project: Path) -> list[str]:
 
 @pytest.mark.timeout(180)
 def test_a_new_project_runs_changes_and_goes_on(tmp_path: Path) -> None:
-    """All rows arrive once, over two runs, and a changed service counts for those that follow.
+    """Each row arrives once across two runs, and a code change applies to later rows.
 
-    Neither Ctrl-C nor SIGKILL leaves a process.
+    Neither Ctrl-C nor SIGKILL leaves a process running.
     """
     subprocess.run([program("conveyor"), "new", "shop"], cwd=tmp_path, check=True)
     project = tmp_path / "shop"

@@ -1,4 +1,4 @@
-"""`conveyor doctor` on a secured cluster of real processes, with which several things are wrong."""
+"""`conveyor doctor` on a secured cluster of real processes with several problems."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def certificate(folder: Path, authority: Authority, name: str, age_s: float) -> 
 
 
 async def told(login: Path, wanted: dict[str, str], gone: tuple[str, ...] = ()) -> int:
-    """Repeat the command until it says words about each, and others not; return its exit code."""
+    """Repeat `doctor` until it reports `wanted` and none of `gone`; return its exit code."""
     until_s = time.monotonic() + 90
     while True:
         done = await asyncio.to_thread(
@@ -68,7 +68,7 @@ async def told(login: Path, wanted: dict[str, str], gone: tuple[str, ...] = ()) 
 @pytest.mark.asyncio
 @pytest.mark.timeout(400)
 async def test_what_is_wrong_is_named_until_it_is_mended(tmp_path: Path) -> None:
-    """Also by the next leader, which has it from no log."""
+    """Each problem is reported until it is fixed, also after a leader change."""
     library = wall_clock.build(tmp_path)
     if isinstance(library, str):
         pytest.skip(library)

@@ -27,7 +27,7 @@ spec:
 
 
 def moment(offset: int) -> datetime:
-    """When a record of the source happened."""
+    """Return the event time of the record at an offset."""
     return datetime(2020, 1, 1, tzinfo=UTC) + timedelta(minutes=offset)
 
 
@@ -35,7 +35,7 @@ def moment(offset: int) -> datetime:
 async def test_every_stage_shows_the_last_event_time_that_all_partitions_have_reached(
     tmp_path: Path,
 ) -> None:
-    """It grows with the slower partition, which is named, and ends at the last record."""
+    """The watermark follows the slower partition, which is named, up to the last record."""
     counts = tmp_path / "counts"
     counts.mkdir()
 

@@ -1,8 +1,8 @@
-"""`delivery: exactly-once`: a sink that only adds has the right sums, whoever is killed meanwhile.
+"""With `delivery: exactly-once`, a summing sink has correct totals across process kills.
 
-Its table has no key by which a record could be known again, so one that is written twice, or whose
-row is committed without the note that it is written, shows in the sum. Before it a transform
-numbers the records with its state: each number has to come once.
+Its table has no key to deduplicate on, so a duplicate write, or a row committed without its
+deduplication record, changes the sum. An upstream transform numbers the records with its state, and
+each number must occur once.
 """
 
 from __future__ import annotations
@@ -40,19 +40,20 @@ VICTIMS = (
     ("count", "sums", "router-1"),
     ("sums", "sums-sidecar", "count-sidecar"),
 )
-"""Killed in one moment, one group after the other."""
+"""Groups of processes. Each group is killed at once, in this order."""
 
 
 def wanted(end: int, filtered: int) -> list[int]:
-    """How many offsets below `end` reach the sink, their sum, and that of the numbers which the
-    transform has given them: each tenth below `filtered` does not.
+    """Return the expected count, offset sum and number sum of the records below `end`.
+
+    Every tenth offset below `filtered` is filtered out.
     """
     offsets = [offset for offset in range(end) if offset >= filtered or offset % 10 != 9]
     return [len(offsets), sum(offsets), sum(range(len(offsets) + 1))]
 
 
 class Sums:
-    """The table of the sink, and the files by which the source is told to end."""
+    """The sink's table, and the files that stop the source."""
 
     def __init__(self, folder: Path) -> None:
         self._enough, path = folder / "enough", folder / "sums.sqlite"
@@ -67,7 +68,7 @@ class Sums:
         }
 
     def found(self) -> dict[str, list[int]]:
-        """Return what `wanted` does, by partition."""
+        """Return the actual values for `wanted`, by partition."""
         return {part: row for part, *row in self._table.execute("SELECT * FROM sums")}
 
     def _records(self) -> int:
@@ -79,7 +80,7 @@ class Sums:
         await wait_until(lambda: self._records() >= due, f"{due} records", timeout_seconds=60)
 
     async def end(self, running: Deployment) -> dict[str, int]:
-        """Have the pipeline completed; return where each partition has ended."""
+        """Complete the pipeline, and return each partition's end offset."""
         self._enough.touch()
         await running.wait_for_phase("sums", "Completed", timeout_seconds=90)
         return {part: int(self._enough.with_name(f"enough-{part}").read_text()) for part in "ab"}
@@ -94,7 +95,7 @@ async def start(running: Deployment) -> None:
 
 
 def restart(running: Deployment, names: Sequence[str]) -> None:
-    """Kill processes in one moment, and start them again."""
+    """Kill processes at once, and restart them."""
     for name in names:
         running.cluster.processes[name].kill()
     for name in names:
@@ -102,7 +103,7 @@ def restart(running: Deployment, names: Sequence[str]) -> None:
 
 
 async def test_sums_are_right_whoever_is_killed(tmp_path: Path) -> None:
-    """It promises so while it runs already. Then its stages change, which they may only at rest."""
+    """Sums stay exact across kills, and stages can change only while the pipeline is drained."""
     sums = Sums(tmp_path)
     async with deployed(tmp_path, routers=1, environment=sums.environment) as running:
         await start(running)
@@ -132,9 +133,7 @@ async def test_sums_are_right_whoever_is_killed(tmp_path: Path) -> None:
 
 @pytest.mark.long
 async def test_a_running_pipeline_changes_to_exactly_once_and_back(tmp_path: Path) -> None:
-    """Twice, and never at rest. Processes die right after each change, with records under way that
-    were read before it.
-    """
+    """The guarantee changes without a pause, and kills right after each change keep sums exact."""
     sums = Sums(tmp_path)
     async with deployed(tmp_path, routers=1, environment=sums.environment) as running:
         await start(running)

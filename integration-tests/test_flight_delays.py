@@ -1,4 +1,4 @@
-"""The example that adds up delays: its table equals one query over the files, whoever is killed."""
+"""The flight delays example matches a direct query over the files, despite process kills."""
 
 from __future__ import annotations
 
@@ -41,9 +41,9 @@ VICTIMS = (
     (0.2, ("hours", "hours-sidecar")),
     (0.4, ("store", "delays")),
 )
-"""Killed at one moment each, when such a share of the hours is written, and more than before.
+"""The processes to kill together, once the given share of hours has been written.
 
-The store is PostgreSQL's server; that of SQLite is the process that writes.
+`store` is the PostgreSQL server. With SQLite, killing the writing process has that role.
 """
 QUERY = """
 SELECT f.origin, f.time_hour, count(*), sum(CAST(dep_delay AS INT)), max(CAST(dep_delay AS INT)),
@@ -55,7 +55,7 @@ GROUP BY f.origin, f.time_hour ORDER BY f.origin, f.time_hour
 
 
 def expected(data: Path) -> list[tuple[object, ...]]:
-    """Ask SQLite about the files themselves."""
+    """Compute the expected rows from the CSV files with SQLite."""
     files = sqlite3.connect(":memory:")
     for name in ("flights", "weather"):
         with (data / f"{name}.csv").open(newline="") as file:
@@ -69,7 +69,7 @@ def expected(data: Path) -> list[tuple[object, ...]]:
 
 
 def store(*arguments: object, without: str = "") -> str:
-    """Run the example's `store.py`, perhaps as if a package were missing; return what it says."""
+    """Run the example's `store.py`, optionally hiding a package; return its output."""
     hidden = f"sys.modules[{without!r}] = None; " if without else ""
     code = f"import sys; {hidden}import store; sys.exit(store.main(sys.argv[1:]))"
     command = [sys.executable, "-B", "-c", code, *map(str, arguments)]
@@ -119,7 +119,7 @@ async def crash_server(directory: Path) -> None:
 async def test_the_table_equals_one_query_over_the_files(
     tmp_path: Path, directory: Path, database: str
 ) -> None:
-    """With kills while flights are counted, and while the last hours are given out and joined."""
+    """Processes are killed while flights are counted and while the last windows are emitted."""
     data = tmp_path / "data"
     subprocess.run([sys.executable, str(EXAMPLE / "dataset.py"), str(data)], check=True)
     wanted = expected(data)

@@ -1,7 +1,7 @@
-"""Records keep flowing while everything around them is scaled, restarted, changed or gone.
+"""Records keep flowing while processes are scaled, restarted, changed or unavailable.
 
-The source numbers its records and the sink is idempotent: it knows a record by its lineage. At the
-end its table holds each number below the committed positions, and holds it once.
+The source numbers its records, and the sink deduplicates by record ID. At the end, its table must
+hold each number below the committed positions exactly once.
 """
 
 from __future__ import annotations
@@ -94,7 +94,7 @@ class Flow:
 
 @asynccontextmanager
 async def flowing(directory: Path, routers: int) -> AsyncIterator[Flow]:
-    """A pipeline with one instance of each stage, in full flow."""
+    """Run a pipeline with one instance of each stage, and yield once records flow."""
     environment = {
         "ENDLESS_ENOUGH": str(directory / "enough"),
         "TABLE_OUTPUT": str(directory / "table.db"),
@@ -110,7 +110,7 @@ async def flowing(directory: Path, routers: int) -> AsyncIterator[Flow]:
 
 
 async def test_every_stage_is_scaled_and_restarted_in_full_flow(tmp_path: Path) -> None:
-    """A second instance of each stage comes; then the first ones leave by SIGTERM and come back."""
+    """No record is lost when each stage gets a second instance and the first one restarts."""
     async with flowing(tmp_path, routers=1) as flow:
         flow.add(2)
         await flow.running.wait_for_services(6)
@@ -129,7 +129,7 @@ async def test_every_stage_is_scaled_and_restarted_in_full_flow(tmp_path: Path) 
 
 
 async def test_a_pipeline_is_changed_and_a_sidecar_drained_in_full_flow(tmp_path: Path) -> None:
-    """A refused version changes nothing, a new one takes over in one step; then a source moves."""
+    """Records keep flowing through a rejected change, an accepted change and a drain."""
     async with flowing(tmp_path, routers=1) as flow:
         flow.add(2, "endless")
         version = await flow.version()
@@ -150,7 +150,7 @@ async def test_a_pipeline_is_changed_and_a_sidecar_drained_in_full_flow(tmp_path
 
 @pytest.mark.timeout(300)  # `--outage-seconds 90` has to fit in, too
 async def test_records_flow_without_any_router(tmp_path: Path, outage_seconds: float) -> None:
-    """All routers die: records go on, positions wait. They come back: one commit makes it good."""
+    """Records flow during a total router outage, and positions catch up afterwards."""
     async with flowing(tmp_path, routers=3) as flow:
         before = await flow.positions()
         for router in flow.running.routers:

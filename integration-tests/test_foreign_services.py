@@ -1,4 +1,4 @@
-"""Services in Node.js beside one in Python, and an application that pushes, in a real cluster."""
+"""Node.js services, a Python service and a pushing application in a real cluster."""
 
 from __future__ import annotations
 
@@ -41,12 +41,12 @@ VICTIMS = (
     ("counted", "counted-sidecar", "totals", "totals-sidecar"),
     ("router-1", "sales-sidecar", "counted"),
 )
-"""Killed in one moment, one group after the other."""
+"""Groups of processes. Each group is killed at once, in this order."""
 
 
 @pytest.fixture(scope="module")
 def node_example(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The example as a user has it: a clean copy, its packages installed from the registry."""
+    """A clean copy of the example, with its packages installed from the registry."""
     for program in ("node", "npm"):
         if shutil.which(program) is None:
             pytest.skip(f"{program} is not installed")
@@ -66,7 +66,7 @@ def node_example(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def with_sqlite(node_example: Path) -> Path:
-    """The same with SQLite, compiled here: a binary would come from outside of the registry."""
+    """The example with SQLite compiled locally, because its binary is not in the registry."""
     prefix = Path(shutil.which("node") or "").resolve().parent.parent
     if not (prefix / "include" / "node").is_dir() or not shutil.which("g++"):
         pytest.skip("the headers of Node.js, or g++, are not installed")
@@ -84,7 +84,7 @@ def with_sqlite(node_example: Path) -> Path:
 
 @pytest.mark.asyncio
 async def test_orders_go_through_node_and_python(tmp_path: Path, node_example: Path) -> None:
-    """What was pushed is in the journal when `push` returns, though a sidecar is killed."""
+    """A pushed record is in the journal when `push` returns, even if a sidecar is killed."""
     journal = tmp_path / "journal.jsonl"
     environment = {"CONVEYOR_PROTOS": str(ROOT / "proto"), "HEARTBEAT_INTERVAL_SECS": "1"}
     async with deployed(tmp_path, routers=1, environment=environment) as running:
@@ -129,13 +129,13 @@ async def pushed_by_the_example(sidecar: str, order: str) -> str:
 
 
 def written(journal: Path) -> list[dict[str, int]]:
-    """The orders in the journal; one that came again has its lineage again."""
+    """Return the orders in the journal, deduplicated by record ID."""
     lines = dict(line.split(" ", 1) for line in journal.read_text().splitlines())
     return [json.loads(order) for order in lines.values()]
 
 
 def totals_of(first: int, end: int) -> dict[str, list[int]]:
-    """What the table has of the sales at these offsets; they are numbered from offset 0 on."""
+    """Return the expected totals of the sales at these offsets, numbered from offset 0."""
     totals = {}
     for place, product in enumerate(("tea", "cup", "pot")):
         every = [offset for offset in range(place, end, 3) if offset % 4]
@@ -150,7 +150,7 @@ def totals_of(first: int, end: int) -> dict[str, list[int]]:
 async def test_node_counts_exactly_once_whoever_is_killed(
     tmp_path: Path, with_sqlite: Path
 ) -> None:
-    """Its notes stay few, and it goes back to a checkpoint."""
+    """Node.js totals survive kills and a restore, and deduplication records are pruned."""
     environment = {
         "CONVEYOR_PROTOS": str(ROOT / "proto"),
         "HEARTBEAT_INTERVAL_SECS": "1",
@@ -189,7 +189,7 @@ async def test_node_counts_exactly_once_whoever_is_killed(
         databases = [rows("SELECT name FROM name", file)[0][0] for file in ("COUNTS", "TOTALS")]
         assert [one.database for one in stages] == ["", "", *databases]
         for names in VICTIMS:
-            if "router-1" in names:  # positions stay behind: much comes again
+            if "router-1" in names:  # Positions fall behind, so many records are redelivered.
                 cluster.processes["router-1"].pause()
                 await goes_on()
             for name in names:
@@ -198,7 +198,7 @@ async def test_node_counts_exactly_once_whoever_is_killed(
                 cluster.processes[name].start()
             await goes_on()
         trigger = ["checkpoint", "trigger", "totals", "--to", f"{tmp_path}/saved/", "-o", "json"]
-        # Behind the JSON it may say that it has waited for the pipeline to catch up.
+        # A message about waiting for the pipeline may follow the JSON.
         saved, _ = json.JSONDecoder().raw_decode(await running.conveyor(*trigger))
         await goes_on()
         await is_right_since(0)
@@ -214,7 +214,7 @@ async def test_node_counts_exactly_once_whoever_is_killed(
 
 @contextmanager
 def alone(script: Path, folder: Path) -> Iterator[grpc.Channel]:
-    """A service without a cluster, with its database in a folder; it is killed in the end."""
+    """Run a service without a cluster, with its database in `folder`, and kill it on exit."""
     environment = {**os.environ, "CONVEYOR_PROTOS": str(ROOT / "proto"), "PORT": "0"}
     command = ["node", str(script)]
     with subprocess.Popen(command, cwd=folder, env=environment, stdout=subprocess.PIPE) as process:
@@ -241,11 +241,11 @@ def test_the_sample_of_the_page_transforms_a_record(tmp_path: Path, node_example
 @pytest.mark.long
 @pytest.mark.timeout(600)
 def test_node_keeps_each_rule_of_the_page(tmp_path: Path, with_sqlite: Path) -> None:
-    """Those that a kill meets only by chance."""
+    """Direct calls check the rules that a kill would exercise only by chance."""
     origin, stage = Origin("p", "sales", "0"), {"pipeline": "p", "stage": "s", "incarnation": 1}
 
     def numbers(offsets: Iterable[int], ended: int = 0, **call: object) -> list[int | str]:
-        """Those of the outputs, then the kinds of the failures; offset 9 is no JSON."""
+        """Return the outputs' numbers, then the failure kinds. Offset 9 has invalid JSON."""
         request = transform_pb2.TransformRequest(
             call=record_pb2.Call(**{**stage, **call}),
             records=[record_pb2.Record(payload=b"?" if one == 9 else b"{}") for one in offsets],

@@ -1,6 +1,6 @@
-"""Processes that stand still for longer than their lease, and go on: SIGSTOP and SIGCONT.
+"""Processes are frozen with SIGSTOP for longer than their lease, and then resumed.
 
-Others do their work meanwhile, operators are told who it is, and it is taken back by itself.
+Other instances take over, operators see which process is frozen, and it rejoins automatically.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ QUICK_LEASES = {
 
 
 class Freezer:
-    """Freezes processes of a flow, and looks at what came twice because of it."""
+    """Freezes a flow's processes, and checks the resulting duplicates."""
 
     def __init__(self, running: Deployment, flow: SteadyFlow) -> None:
         self._running, self._flow = running, flow
         self._freezes: list[tuple[int, dict[str, int]]] = []
 
     async def freeze(self, *processes: LocalProcess) -> None:
-        """Have them stand still; note what is committed before."""
+        """Record the committed positions, and freeze the processes."""
         rows = await self._running.checkpoints.get_positions("default/steady")
         committed = {row.partition: row.ordinal for row in rows}
         self._freezes.append((len(self._flow.written), committed))
@@ -41,14 +41,14 @@ class Freezer:
             process.pause()
 
     async def thaw(self, *processes: LocalProcess) -> None:
-        """Let them go on; they are taken back."""
+        """Resume the processes, and wait until they have rejoined."""
         for process in processes:
             process.resume()
         await self._running.tells("no findings", "doctor")
         await self._flow.goes_on()
 
     def check(self, written: Collection[str]) -> None:
-        """Nothing comes again that was committed when a process froze."""
+        """Check that no record committed before a freeze was redelivered."""
         lines = [line.split() for line in written]
         for since, committed in self._freezes:
             for partition, offset in lines[since:]:
@@ -58,7 +58,7 @@ class Freezer:
 
 
 async def test_who_stands_still_is_named_replaced_and_taken_back(tmp_path: Path) -> None:
-    """A sidecar together with the leading router, then a sink's service, then the only source."""
+    """The test freezes a sidecar with the leader, then a sink, then the only source."""
     flow = SteadyFlow(tmp_path)
     environment = {"HEARTBEAT_INTERVAL_SECS": "1", "CONVEYOR_DISCOVERY__INTERVAL_MS": "500"}
     environment["CONVEYOR_DISCOVERY__UNRESPONSIVE_AFTER_MS"] = "5000"

@@ -1,4 +1,4 @@
-"""A router on a disk of its own that fills up: what operators are told, and that it goes on."""
+"""A router's disk fills up: operators are told, and the router recovers."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def disk(tmp_path: Path) -> Iterator[SmallDisk]:
 
 @pytest.mark.asyncio
 async def test_a_full_disk_is_named_and_nothing_is_lost(tmp_path: Path, disk: SmallDisk) -> None:
-    """Records flow and their positions wait, as status and why say; with room, all goes on."""
+    """Records flow while positions wait, `status` and `why` report it, and free space fixes it."""
     enough, output = tmp_path / "enough", tmp_path / "written"
     environment = {
         "ENDLESS_ENOUGH": str(enough),
@@ -40,11 +40,11 @@ async def test_a_full_disk_is_named_and_nothing_is_lost(tmp_path: Path, disk: Sm
     async with deployed(tmp_path, routers=1, environment=environment) as running:
 
         async def stuck(words: str, *arguments: str) -> str:
-            """What the command says, with these words in it, while nothing can be written."""
+            """Wait for a command to fail with `words` while the disk is full; return its output."""
             said = [0, ""]
 
             async def fails() -> bool:
-                disk.fill()  # the router frees some of its own room, and uses it up
+                disk.fill()  # The router frees some reserved space and reuses it.
                 said[:] = await running.said(*arguments)
                 return said[0] == 4 and words in str(said[1])
 
@@ -74,5 +74,5 @@ async def test_a_full_disk_is_named_and_nothing_is_lost(tmp_path: Path, disk: Sm
             code, said = await running.said("status")
             return code == 0 and "cannot write" not in said
 
-        # The router hears of its disk a moment later, and the pipeline may be quicker.
+        # The router may notice the free space only after the pipeline has completed.
         await wait_until(is_well, "a status without trouble", timeout_seconds=10)

@@ -30,7 +30,7 @@ spec:
 @pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_full_disk_is_named_blocks_and_loses_nothing(tmp_path: Path) -> None:
-    """Also for a sidecar that is started on it; with room, all goes on by itself."""
+    """A sidecar reports a full disk, also after a restart, and resumes once space is free."""
     flow, spare = SteadyFlow(tmp_path), SteadyFlow(tmp_path / "spare-sink")
     (tmp_path / "spare-sink").mkdir()
     environment = {"HEARTBEAT_INTERVAL_SECS": "1", "CONVEYOR_DISCOVERY__INTERVAL_MS": "500"}

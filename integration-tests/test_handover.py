@@ -1,7 +1,7 @@
-"""Source partitions move between readers that live, and a sink without memory gets nothing twice.
+"""Source partitions move between live readers without duplicating records.
 
-The source has no stable offsets and the sink is not idempotent: nobody could tell a record that is
-read again from a new one.
+The source has no stable offsets and the sink is not idempotent, so nothing could deduplicate a
+record that is read again.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ async def last_offsets(running: Deployment) -> dict[str, int]:
 
 
 async def test_nothing_comes_twice_when_a_source_is_scaled_in_full_flow(tmp_path: Path) -> None:
-    """A second reader comes and gets its share; the first one leaves and comes back."""
+    """No record is duplicated when a second reader joins and the first one restarts."""
     output, enough = tmp_path / "written", tmp_path / "enough"
     environment = {
         "OPAQUE_ENOUGH": str(enough),
@@ -49,7 +49,7 @@ async def test_nothing_comes_twice_when_a_source_is_scaled_in_full_flow(tmp_path
         terms: dict[str, int] = {}
 
         async def moved(count: int) -> None:
-            """Wait until other owners have committed something of so many partitions."""
+            """Wait until new owners have committed positions for `count` partitions."""
 
             async def seen() -> bool:
                 rows = await running.checkpoints.get_positions("default/moving")

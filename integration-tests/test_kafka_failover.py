@@ -64,7 +64,7 @@ def test_an_unresponsive_leader_does_not_look_like_an_empty_deduplication_topic(
 
 
 def test_the_deduplication_topic_has_three_replicas(cluster, caplog):
-    """The cluster's default is one. A topic that an earlier release created so gets a warning."""
+    """The topic overrides the cluster's default of one replica, and an old topic gets a warning."""
     name = clients.unique("notes")
     assert KafkaDatabase(cluster.servers, notes=name).written("default/p/save") == []
     assert len(clients.partition_state(cluster.servers, name).replicas) == 3
@@ -77,7 +77,7 @@ def test_the_deduplication_topic_has_three_replicas(cluster, caplog):
 
 @pytest.mark.asyncio
 async def test_a_source_continues_after_its_leader_is_killed(cluster):
-    """Both an open reader and a stored position, whose leader epoch is then an old one."""
+    """An open reader and a stored position with an old leader epoch both continue."""
     name = clients.make_topic(cluster.servers, clients.unique("orders"), replicas=[1, 2, 3])
     clients.produce(cluster.servers, name, range(5))
     topic = KafkaTopic(cluster.servers, name)

@@ -1,4 +1,4 @@
-"""A pipeline between two topics of a real broker: what its stored position survives and detects."""
+"""A Kafka source's stored position survives retention and detects a recreated topic."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""The controller as a process, between a double of the Kubernetes API and a real router."""
+"""The controller process, between a fake Kubernetes API and a real router."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from conveyor_kubernetes.resource_definition import API_VERSION
 
 
 async def status(api: KubernetesApi, version: int) -> dict[str, Any]:
-    """Wait until the object has heard of a version of its pipeline."""
+    """Wait until the object's status has the given pipeline version."""
     async with asyncio.timeout(30):
         while True:
             found = (api.get("pipelines", "flights", "etl") or {}).get("status") or {}
@@ -27,7 +27,7 @@ async def status(api: KubernetesApi, version: int) -> dict[str, Any]:
 
 @pytest.mark.asyncio
 async def test_it_mirrors_pipelines_and_may_be_restarted(tmp_path: Path) -> None:
-    """As in a pod: it speaks TLS with its token; what changes while it is away is done later."""
+    """The controller uses TLS and its token, and applies changes made while it was down."""
     (files := tmp_path / "pod").mkdir()
     async with KubernetesApi(files) as api:
         (tmp_path / "config").write_text(json.dumps(api.kubeconfig()))

@@ -1,4 +1,4 @@
-"""A state is restored that takes its place in more time than a sidecar gives a call."""
+"""Restore a state whose replacement takes longer than the sidecar's call deadline."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from conveyor_sidecar.stage_states import StageStates
 async def test_the_command_asks_again_and_the_service_does_it_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The service goes on only when the command has said twice that it waits."""
+    """The service is blocked until the command has reported twice that it is waiting."""
     database = SqliteDatabase(tmp_path / "state.sqlite")
     replace, replaced, waits, goes_on = saved_state.replace, [], [], threading.Event()
 

@@ -1,4 +1,4 @@
-"""The last windows of a bounded source: each is given out once, whoever is killed meanwhile."""
+"""The last windows of a bounded source are emitted exactly once, despite process kills."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ VICTIMS = (
     ("per-hour-sidecar", "router-1"),
     ("per-hour", "per-hour-sidecar", "per-day", "totals-sidecar"),
 )
-"""Killed in one moment, one group after the other, while windows are given out."""
+"""Groups of processes, each killed at once while windows are being emitted."""
 BEGIN = datetime(2020, 1, 1, tzinfo=UTC)
 
 
@@ -46,8 +46,9 @@ BEGIN = datetime(2020, 1, 1, tzinfo=UTC)
 async def test_every_window_of_a_bounded_source_is_there_once(
     tmp_path: Path, disorder: str, days: int
 ) -> None:
-    """All are the last ones where seven days may be out of order: nothing closes before the source
-    has ended. The days are made of the hours, so they come after them.
+    """Each hourly window, and each daily window derived from those, is written once.
+
+    With seven days of allowed disorder, no window closes before the source has ended.
     """
     path = tmp_path / "totals.sqlite"
     table = sqlite3.connect(path, timeout=30)
@@ -81,7 +82,7 @@ async def test_every_window_of_a_bounded_source_is_there_once(
         await running.wait_for_phase("calendar", "Completed", timeout_seconds=90)
         saved = str(tmp_path / "end.checkpoint")
         await running.conveyor("checkpoint", "trigger", "calendar", "--to", saved)
-        await running.conveyor("checkpoint", "restore", saved)  # nothing is left to be given out
+        await running.conveyor("checkpoint", "restore", saved)  # No window is left to emit.
         await running.wait_for_phase("calendar", "Completed", timeout_seconds=60)
 
     def windows(size: str, length: timedelta, records: int) -> list[tuple[str, str, int]]:

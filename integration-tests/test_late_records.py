@@ -1,4 +1,4 @@
-"""Records that come after their window has closed take an edge of their own."""
+"""Records that arrive after their window has closed are routed to a separate edge."""
 
 from __future__ import annotations
 
@@ -32,7 +32,9 @@ spec:
 
 
 async def test_a_late_record_goes_to_its_own_stage_and_into_no_window(tmp_path: Path) -> None:
-    """Also right after a crash, when only the state knows which windows have closed."""
+    """Late records are detected even after a crash, when only the state knows the closed
+    windows.
+    """
     table = sqlite3.connect(tmp_path / "output.sqlite", timeout=30)
     with table:
         table.execute("CREATE TABLE output (stage, value)")
@@ -60,7 +62,7 @@ async def test_a_late_record_goes_to_its_own_stage_and_into_no_window(tmp_path: 
         await running.wait_for_services(3)
         await running.apply(PIPELINE)
         await close(1, by=121)
-        click(30, 90)  # the second one is behind the watermark, too, but its minute is open
+        click(30, 90)  # The second click is behind the watermark too, but its window is still open.
         await wait_until(lambda: written("late"), "a late click")
         for name in ("all", "all-sidecar"):
             running.cluster.processes[name].kill()
@@ -72,7 +74,7 @@ async def test_a_late_record_goes_to_its_own_stage_and_into_no_window(tmp_path: 
         assert written("late") == [30, 59]
         assert written("counts") == [3, 5]
 
-        # After a seek event time begins anew: the first record is not late, whatever has closed.
+        # A seek resets event time, so the first record is not late, whichever windows have closed.
         await running.conveyor("pause", "clicks")
         await running.wait_for_phase("clicks", "Stopped")
         (tmp_path / "clicks").write_text("15\n")

@@ -1,7 +1,7 @@
-"""Processes race for one lease in a directory, while they are killed and stopped.
+"""Processes race for one lease in a directory, while they are killed and paused.
 
-Whatever happens, tokens rise with each new leader, and the register that leaders write never takes
-a write of an earlier one, though they check nothing but the answer of the store.
+Fencing tokens must increase with each new leader. The register must reject an earlier leader's
+writes, although leaders check only the store's response.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ RHYTHM = LeaderLeaseConfig(ttl=1.0, renew_interval=0.3)
 
 
 async def take_part(directory: str, node: str) -> None:
-    """Lead whenever possible, and write; say which version was written with which token."""
+    """Compete for the lease and write while leading; print each version and token."""
     store = DirectoryStore(directory)
     leases = LeaderLeaseStore(store, int(RHYTHM.ttl * 1000))
     manager = LeaderLeaseManager(leases, NodeId(int(node)), RHYTHM)
@@ -45,7 +45,7 @@ async def take_part(directory: str, node: str) -> None:
     while not taking_part.done():
         token = manager.token() or token
         if token:
-            # A leader that was deposed goes on for a while, as if it had not noticed.
+            # A deposed leader keeps writing, as if it had not noticed.
             try:
                 version = await register.write(token, node.encode())
                 print(version, token, flush=True)
@@ -58,14 +58,14 @@ async def take_part(directory: str, node: str) -> None:
 
 
 class Life(NamedTuple):
-    """What one process has said: the versions that it wrote, and their tokens."""
+    """The versions that one process wrote, with their tokens."""
 
     node: int
     said: list[tuple[int, int]]
 
 
 class Race:
-    """The processes, each with a file of what it says."""
+    """The competing processes, each with an output file."""
 
     def __init__(self, folder: Path, count: int) -> None:
         self.folder = folder
@@ -79,7 +79,7 @@ class Race:
             return subprocess.Popen(command, stdout=file)
 
     def harm(self, chance: random.Random) -> None:
-        """Kill a process and start it anew, or stop it for longer than a lease."""
+        """Kill and restart a process, or pause it, possibly for longer than a lease."""
         newest = max(self.said(), key=lambda life: max(life.said, default=(0, 0)))
         leader = [newest.node] * len(self.running)
         node = chance.choice(sorted(self.running) + leader)
@@ -95,7 +95,7 @@ class Race:
             victim.send_signal(signal.SIGCONT)
 
     def said(self) -> list[Life]:
-        """Return what each process has said until now."""
+        """Return each process's writes so far."""
         lives = []
         for file in self.folder.glob("said-*"):
             lines = file.read_text().rpartition("\n")[0].splitlines()
@@ -104,7 +104,7 @@ class Race:
         return lives
 
     def leaders(self) -> int:
-        """Return how many have led."""
+        """Return the number of leaders so far."""
         return len({token for life in self.said() for _, token in life.said})
 
     def end(self) -> None:

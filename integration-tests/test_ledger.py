@@ -1,7 +1,7 @@
-"""What operators are told of a pipeline in trouble: which edge loses records, and who is to blame.
+"""Diagnostics name the edge that loses records and the stage that causes a stall.
 
-A path that loses records and hides it is named by the ledger, and nothing is lost; a stage whose
-service has died is named by `conveyor why`, and not those that wait for it.
+The ledger detects a path that silently loses records, and they are redelivered. `conveyor why`
+names a stage whose service has died, not the stages that wait for it.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ metadata: {name: numbers}
 spec: {source: numbers, sink: append}
 """
 INTERVAL_S = 5.0
-"""Between two heartbeats by default; here they come each second."""
+"""The default heartbeat interval. This test sends a heartbeat every second."""
 
 
 async def imbalances(running: Deployment) -> list[wire.AuditSpan]:
@@ -39,7 +39,7 @@ async def imbalances(running: Deployment) -> list[wire.AuditSpan]:
 @pytest.mark.asyncio
 @pytest.mark.long
 async def test_a_lossy_path_is_named_and_overcome(tmp_path: Path) -> None:
-    """A record of a frame, a frame, all last frames: each named within an interval, sent again."""
+    """A lost record, frame or rest of a lane is reported within an interval and redelivered."""
     output = tmp_path / "delivered.txt"
     environment = {
         "NUMBERS_COUNT": str(COUNT),
@@ -80,7 +80,7 @@ async def test_a_lossy_path_is_named_and_overcome(tmp_path: Path) -> None:
 @pytest.mark.asyncio
 @pytest.mark.long
 async def test_the_stage_whose_service_died_is_to_blame(tmp_path: Path) -> None:
-    """The transform dies; the source before it is full and the sink behind it idle."""
+    """`why` names the dead transform, not the blocked source or the idle sink."""
     delivered = tmp_path / "delivered.txt"
     environment = {
         "NUMBERS_COUNT": "1000000",
@@ -108,7 +108,7 @@ async def test_the_stage_whose_service_died_is_to_blame(tmp_path: Path) -> None:
         )
         cluster.processes["label"].resume()
         cluster.processes["label"].kill()
-        # At first the sidecar misses it; then the routers know that nobody offers it.
+        # The sidecar notices first, and then the routers learn that the service is gone.
         gone = ("waits for service label", "is pending: stage 'label'")
         await wait_until(lambda: why(*gone), "a dead service")
         assert "label" in (await running.conveyor("why", "numbers")).splitlines()[0]

@@ -1,4 +1,4 @@
-"""One caller has his share of a router, and nobody else notices when he wants more."""
+"""Per-caller limits keep one caller's overload from affecting the others."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from conveyor_grpc.wire.sidecar_pb2_grpc import SidecarServiceStub
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 ANN, EVE = Principal(Role.OPERATOR, "ann"), Principal(Role.READER, "eve")
 BOB = Principal(Role.OPERATOR, "bob")
-"""Has sent nothing before."""
+"""A caller that has sent no earlier requests."""
 APPLY = "/conveyor.control.v1.RouterAdmin/Apply"
 SIDECARS = "/conveyor.control.v1.SidecarService"
 MIB = 1 << 20
@@ -34,11 +34,11 @@ SIZES = [
     pytest.param(0.1, id="a tenth"),
     pytest.param(1.0, id="whole", marks=pytest.mark.long),
 ]
-"""Of the attacks."""
+"""The scale of the overload."""
 UNNOTICED_S, FLOODED_S = 0.05, 0.1
-"""The 99th percentile of what others wait: beside slow calls, and in a flood."""
+"""The allowed p99 latency of other callers, during slow calls and during a flood."""
 BESIDE_OTHER_TESTS = 5
-"""So much longer it may take in the small attacks, which share the machine with other tests."""
+"""The factor by which small runs may be slower, since they share the machine with other tests."""
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -48,7 +48,7 @@ async def router(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Secu
 
 
 async def usual_s(admin: RouterAdminClient, count: int = 20) -> float:
-    """Return how long a call takes as a rule."""
+    """Return the median latency of a call."""
     found = []
     for _ in range(count):
         began = time.perf_counter()
@@ -60,7 +60,7 @@ async def usual_s(admin: RouterAdminClient, count: int = 20) -> float:
 
 @asynccontextmanager
 async def unnoticed_by_others(router: SecuredRouter) -> AsyncIterator[None]:
-    """Compare what somebody else notices of what goes on meanwhile, and see that Raft does not."""
+    """Check that the block affects neither another caller's latency nor the Raft term."""
     async with router.channel(EVE) as channel:
         admin = RouterAdminClient(channel)
         term, quiet_s = (await admin.cluster_status()).term, await usual_s(admin)
@@ -71,17 +71,16 @@ async def unnoticed_by_others(router: SecuredRouter) -> AsyncIterator[None]:
 
 
 def without_processor_s(router: SecuredRouter) -> float:
-    """Return for how long the router's loop and this one have waited for a processor, if known."""
+    """Return the time that the router and this process have waited for a CPU, if known."""
     files = [Path(f"/proc/{process}/schedstat") for process in (router.process.pid, "self")]
     return sum(int(one.read_text().split()[1]) for one in files if one.exists()) / 1e9
 
 
 @asynccontextmanager
 async def answered_meanwhile(router: SecuredRouter, bound_s: float) -> AsyncIterator[None]:
-    """Have somebody else call every 10 ms meanwhile, for a second at least, answered or not.
+    """Probe the router every 10 ms as another caller, for at least a second.
 
-    99 in 100 of his calls have to be answered within a time. What other work on the machine adds
-    to it does not count.
+    The p99 latency must be below `bound_s`, excluding time spent waiting for a CPU.
     """
     async with router.channel(Principal(Role.READER, f"probe-{time.monotonic_ns()}")) as channel:
         admin, over = RouterAdminClient(channel, timeout_s=30), asyncio.Event()
@@ -122,7 +121,7 @@ async def ended(calls: list[Awaitable[object]]) -> list[object]:
 async def test_a_caller_with_too_many_streams_is_told_to_wait(
     router: SecuredRouter, count: int, bound_s: float
 ) -> None:
-    """He alone: the hundred that he has go on, while he asks for the others once more."""
+    """A caller's first 100 streams continue while its further ones are rejected as busy."""
     async with (
         unnoticed_by_others(router),
         router.channel(Principal(Role.OPERATOR, f"ann-{count}")) as channel,
@@ -154,7 +153,7 @@ async def test_a_caller_with_too_many_streams_is_told_to_wait(
 
 
 async def test_half_sent_messages_cost_their_sender_alone(router: SecuredRouter) -> None:
-    """256 slow calls with 4 MiB each: the router reads four of them, and refuses most others."""
+    """Of 256 half-sent calls of 4 MiB, the router reads four and rejects most others."""
     before = router.memory_bytes
     async with unnoticed_by_others(router):
         senders = [
@@ -182,7 +181,7 @@ async def test_half_sent_messages_cost_their_sender_alone(router: SecuredRouter)
 async def test_calls_that_are_taken_back_at_once_keep_nobody_waiting(
     router: SecuredRouter, size: float
 ) -> None:
-    """Twenty thousand on one connection, before he has confirmed the router's settings or after."""
+    """A flood of cancelled calls, before or after the settings exchange, delays no other caller."""
     flood = reset_at_once(APPLY, int(20_000 * size))
     bound_s = FLOODED_S if size == 1 else BESIDE_OTHER_TESTS * FLOODED_S
     async with unnoticed_by_others(router):
@@ -199,7 +198,7 @@ async def test_calls_that_are_taken_back_at_once_keep_nobody_waiting(
 async def test_what_would_be_much_work_is_refused_before_it_is_done(
     router: SecuredRouter,
 ) -> None:
-    """Two million empty texts or messages, 350,000 entries of a map, groups in groups, garbage."""
+    """Requests with too many elements, deep nesting or invalid bytes are rejected cheaply."""
     document = admin_pb2.ApplyRequest(documents=[b""]).SerializeToString()
     stage = sidecar_pb2.SidecarHeartbeatRequest(stages=[{}]).SerializeToString()
     labels = sidecar_pb2.RegisterSidecarRequest(labels={f"{at:x}": "" for at in range(350_000)})
@@ -224,7 +223,7 @@ async def test_what_would_be_much_work_is_refused_before_it_is_done(
 
 @pytest.mark.parametrize("size", SIZES)
 async def test_who_connects_and_says_nothing_is_cut_off(router: SecuredRouter, size: float) -> None:
-    """Within the ten seconds that a handshake may take."""
+    """Silent connections are closed after the ten-second handshake timeout."""
     before = router.memory_bytes
     async with unnoticed_by_others(router):
         host, _, port = router.address.rpartition(":")
@@ -238,7 +237,7 @@ async def test_who_connects_and_says_nothing_is_cut_off(router: SecuredRouter, s
 
 
 async def test_a_quick_script_waits_and_comes_through(tmp_path: Path) -> None:
-    """The client of the command line keeps the pause that it is told."""
+    """The CLI's client waits for the retry delay that the router requests."""
     environment = {"CONVEYOR_GRPC__CALLER_REQUESTS_PER_SEC": "20"}
     async with secured_router(tmp_path, environment) as router, router.channel(ANN) as channel:
         patient = RouterAdminClient(channel, timeout_s=20)
@@ -251,7 +250,7 @@ async def test_a_quick_script_waits_and_comes_through(tmp_path: Path) -> None:
 
 
 async def test_a_sidecar_with_a_thousand_stages_meets_no_limit(router: SecuredRouter) -> None:
-    """What it says of them is one heartbeat."""
+    """Heartbeats that report a thousand stages are accepted."""
     stages = [
         sidecar_pb2.StageCounters(pipeline=f"shop/p{number}", stage="work")
         for number in range(1_000)

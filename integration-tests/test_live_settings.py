@@ -20,7 +20,7 @@ def said(process: LocalProcess, words: str) -> bool:
 @pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_running_cluster_takes_other_settings(tmp_path: Path) -> None:
-    """A router by both ways; a sidecar with all of its processes; mistakes change nothing."""
+    """Routers and all sidecar workers apply new settings, and invalid ones change nothing."""
     file = tmp_path / "router.yaml"
     file.write_text("log: {level: warning}\n")
     async with deployed(tmp_path, routers=1) as running:

@@ -1,4 +1,4 @@
-"""Real processes that all want the local token, and a service elsewhere that wants TLS."""
+"""Processes that require the local token, and a remote service that requires TLS."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ spec: {endpoint: "shop.invalid:50053"}
 @pytest.mark.asyncio
 @pytest.mark.timeout(240)
 async def test_each_token_goes_its_own_way_and_is_told_nowhere(tmp_path: Path) -> None:
-    """From `conveyor push` through a transform behind TLS to a sink, on two worker processes."""
+    """Each token is sent only to its own service, and never appears in logs or output."""
     authority, key, shown = Authority.create(time.time()), new_key(), set()
     who = Principal(Role.SIDECAR, "prices", "default")
     chain = authority.issue(who, key.public_key(), "test", time.time())

@@ -1,4 +1,4 @@
-"""A target has to keep what is prepared for longer than a pipeline may be down."""
+"""A destination must keep prepared transactions for longer than the pipeline's maximum outage."""
 
 from __future__ import annotations
 

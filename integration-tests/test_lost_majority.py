@@ -1,4 +1,4 @@
-"""Two of three routers are gone for good, and the way back of the page, while records flow."""
+"""Recover from the permanent loss of two of three routers while records flow."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from conveyor_cli.processes import wait_until
 @pytest.mark.long
 @pytest.mark.asyncio
 async def test_the_survivor_goes_on_alone_and_no_record_is_lost(tmp_path: Path) -> None:
-    """Records flow all the while; the sidecars find that it is another cluster, and begin anew."""
+    """Records keep flowing, and sidecars detect the recovered cluster and restart."""
     flow = SteadyFlow(tmp_path)
     environment = {"HEARTBEAT_INTERVAL_SECS": "1", "CONVEYOR_DISCOVERY__INTERVAL_MS": "500"}
     async with deployed(tmp_path, environment=environment | flow.environment) as running:

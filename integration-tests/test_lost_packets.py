@@ -1,4 +1,4 @@
-"""Packets that are lost in one direction, and names that lead nowhere, while records flow."""
+"""One-way packet loss and DNS failures while records flow."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def possible() -> None:
 
 
 class Site:
-    """One router beside operators, a source's pod and a sink's, and the account of their flow."""
+    """Pods for a router, a source and a sink, and the record count of their pipeline."""
 
     def __init__(self, pods: Pods, flow: SteadyFlow, endpoint: str) -> None:
         self.pods, self.flow, self.endpoint = pods, flow, endpoint
@@ -50,7 +50,7 @@ class Site:
         await self.flow.goes_on()
 
     async def tells(self, words: str, *arguments: str) -> None:
-        """Repeat a `conveyor` command until it says these words."""
+        """Repeat a `conveyor` command until its output contains `words`."""
 
         async def told() -> bool:
             return words in (await self.pods.conveyor(0, self.endpoint, *arguments))[1]
@@ -76,7 +76,7 @@ def site(tmp_path: Path) -> Iterator[Site]:
 
 
 async def test_packets_that_are_lost_one_way_cost_no_record(site: Site) -> None:
-    """Between two sidecars, in either direction, then between a sidecar and the routers."""
+    """One-way loss between two sidecars, or between a sidecar and a router, loses no record."""
     hosts = site.pods.hosts
     await ready(site.pods.router())
     await site.begin()
@@ -94,7 +94,7 @@ async def test_packets_that_are_lost_one_way_cost_no_record(site: Site) -> None:
 
 
 async def test_routers_that_hear_each_other_one_way_only_go_on(site: Site) -> None:
-    """Each of three is heard by one of the others no more, and decisions are taken all the same."""
+    """Changes are still committed while one link between routers drops packets in one direction."""
     pods, hosts, places = site.pods, site.pods.hosts, (0, 3, 4)
     names = {f"router-{number}": pod for number, pod in enumerate(places, 1)}
     pods.name(names)
@@ -114,7 +114,7 @@ async def test_routers_that_hear_each_other_one_way_only_go_on(site: Site) -> No
 
 
 async def test_without_names_records_flow_and_new_sidecars_wait(site: Site) -> None:
-    """The name server is silent while everything runs, and while a sidecar is started again."""
+    """Records flow during a DNS outage, and a restarted sidecar waits until it ends."""
     *pods, names = site.pods.hosts
     known = {"conveyor-router.default.svc.cluster.local": pods[0].address}
     with name_server([names, *pods], known):

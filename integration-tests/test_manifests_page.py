@@ -1,4 +1,4 @@
-"""The lookup of docs/manifests.md does what the page says."""
+"""The lookup example in docs/manifests.md behaves as documented."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def shown(language: str) -> str:
 
 @pytest.mark.asyncio
 async def test_the_lookup_example_prints_what_the_page_shows(tmp_path: Path) -> None:
-    """Then with the other values of `miss`: dead letters at once, or after three attempts."""
+    """The example prints the documented output, and other `miss` values produce dead letters."""
     service = tmp_path / "people.py"
     service.write_text(shown("python"))
     manifest = shown("yaml")

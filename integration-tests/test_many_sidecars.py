@@ -1,4 +1,4 @@
-"""A hundred sidecars that come at one moment are registered once, stay healthy, share routers."""
+"""A hundred sidecars register at once, stay healthy, and spread across the routers."""
 
 from __future__ import annotations
 
@@ -20,10 +20,7 @@ SIDECARS = 100
 @pytest.mark.long
 @pytest.mark.timeout(300)
 async def test_a_hundred_sidecars_at_once(tmp_path: Path) -> None:
-    """With real routers and clients: few log entries, nothing repeated, nobody falsely silent.
-
-    The leader dies in the end: the next one hears everybody, and expires nobody.
-    """
+    """Registration needs few log entries and no retries, and a leader kill expires no lease."""
     async with deployed(tmp_path) as deployment:
         cluster, admin = deployment.cluster, deployment.admin
         crowd = Crowd(cluster.router_addresses, sidecars=SIDECARS, services=2)
@@ -36,7 +33,8 @@ async def test_a_hundred_sidecars_at_once(tmp_path: Path) -> None:
             assert entries < SIDECARS / 2
             assert len(await deployment.registered()) == 2 * SIDECARS
 
-            async with asyncio.timeout(10):  # who was answered late waits a moment
+            # A sidecar that got a late response waits briefly before it watches.
+            async with asyncio.timeout(10):
                 while "none" in (watches := await crowd.watches()):
                     await asyncio.sleep(0.1)
             assert set(watches) == set(cluster.router_addresses)

@@ -1,4 +1,4 @@
-"""What Prometheus reads from a sidecar while its pipelines come and go."""
+"""A sidecar's Prometheus metrics as pipelines are created and deleted."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ SIDECAR_METRICS = re.findall(
     (ROOT / "docs" / "reference" / "metrics.md").read_text(),
     re.MULTILINE,
 )
-"""What the manual says of each, in the order of the page."""
+"""The documented name and help text of each metric."""
 
 
 @pytest.mark.asyncio
 async def test_a_deleted_pipeline_leaves_no_series(tmp_path: Path) -> None:
-    """A completed one keeps its last counts until then."""
+    """A completed pipeline keeps its series until it is deleted."""
     (port,) = free_ports(1)
     environment = {
         "NUMBERS_COUNT": "50",

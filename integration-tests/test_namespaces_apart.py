@@ -1,4 +1,4 @@
-"""Nobody learns from a router what there is in another namespace, whatever he asks."""
+"""No request to a router reveals what exists in another namespace."""
 
 from __future__ import annotations
 
@@ -31,8 +31,9 @@ ASKING = [
     Principal(Role.SIDECAR, "shop-1", "shop"),
 ]
 THERE = ("bank", "bank/flights", "bank-1", "bank-1-ledger", "bank-ledger")
-"""A namespace, and within it a pipeline, a sidecar, a service and a service's name. What has `bonk`
-instead does not exist.
+"""A namespace, and a pipeline, sidecar, service ID and service name in it.
+
+The same names with `bonk` do not exist.
 """
 
 
@@ -86,7 +87,7 @@ async def router(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Secu
 
 
 def requests_about(rpc: Rpc) -> list[Any]:
-    """Requests about what is the caller's: of each kind, and with documents that name a service."""
+    """Return requests about the caller's own namespace, for each kind and source."""
     fields = rpc.request.DESCRIPTOR.fields_by_name
     kinds = LISTINGS if "kind" in fields else ["Pipeline"]
     sources = ("x", "bank-ledger") if "documents" in fields else ("x",)
@@ -98,7 +99,7 @@ def requests_about(rpc: Rpc) -> list[Any]:
 
 
 def with_text(base: Any, write: Callable[[Any, str], None], text: str) -> Any:
-    """A copy of a request with another text at one place."""
+    """Return a copy of a request with one string field replaced."""
     request = type(base)()
     request.CopyFrom(base)
     write(request, text)
@@ -106,7 +107,7 @@ def with_text(base: Any, write: Callable[[Any, str], None], text: str) -> Any:
 
 
 async def said(channel: LeaderChannel, rpc: Rpc, request: Any) -> str:
-    """What a caller hears: an answer or a refusal, without its numbers."""
+    """Return the response or error as text, with numbers masked."""
     ways = rpc.request.SerializeToString, rpc.response.FromString
     try:
         if rpc.descriptor.server_streaming:
@@ -123,7 +124,8 @@ async def said(channel: LeaderChannel, rpc: Rpc, request: Any) -> str:
             )
     except ControlError as error:
         heard = f"{type(error).__name__}: {error}"
-    heard = re.sub(r"vitals_question: \d+\n", "", heard)  # every tenth heartbeat, whatever it says
+    # Every tenth heartbeat response has this field.
+    heard = re.sub(r"vitals_question: \d+\n", "", heard)
     return re.sub(r"\d+", "#", heard)
 
 
@@ -131,7 +133,9 @@ async def said(channel: LeaderChannel, rpc: Rpc, request: Any) -> str:
 async def test_what_is_elsewhere_and_what_is_not_are_answered_alike(
     router: SecuredRouter, who: Principal
 ) -> None:
-    """A name of another namespace in every text of every request, and one that nothing has."""
+    """In every string field, a name from another namespace gets the same response as an unknown
+    one.
+    """
     served = {*SERVICE_NAMES, IDENTITY_SERVICE}
     different = []
     async with router.channel(ANN) as channel:
@@ -144,7 +148,7 @@ async def test_what_is_elsewhere_and_what_is_not_are_answered_alike(
                 if rpc.service not in served or rpc.name in LEAVING:
                     continue
                 for base in requests_about(rpc):
-                    await said(asking, rpc, base)  # The first one may change what it is about.
+                    await said(asking, rpc, base)  # The first request may change the state.
                     for place, write in text_fields(base):
                         pairs = [(one, one.replace("bank", "bonk")) for one in THERE]
                         requests = [with_text(base, write, one) for pair in pairs for one in pair]
@@ -163,13 +167,13 @@ async def test_what_is_elsewhere_and_what_is_not_are_answered_alike(
 
 
 LEAVING = frozenset({"Revoke", "Renew"})
-"""After these the caller would be somebody else."""
+"""These RPCs would change the caller's identity."""
 
 
 async def test_a_pipeline_that_waits_does_not_say_who_has_its_service(
     router: SecuredRouter,
 ) -> None:
-    """Neither when it is applied, nor in its status afterwards."""
+    """Neither `apply` nor the status reveals that another namespace has the service."""
     bob = ASKING[0]
     heard = []
     async with router.channel(bob) as channel:

@@ -1,7 +1,7 @@
-"""Five Raft nodes under harm, once and briefly; `nox -s nemesis` does it thirty times.
+"""One short nemesis run with five Raft nodes; `nox -s nemesis` does thirty.
 
-The tools of harm are tried first, each so that it must show: a drop rule that drops nothing would
-make every history look good.
+The fault injectors are tested first, because a drop rule that dropped nothing would make every
+history pass.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ def arrived(start: tuple[Host, socket.socket], to: tuple[Host, socket.socket]) -
 def test_packets_are_dropped_in_the_directions_that_were_said(
     sockets: list[tuple[Host, socket.socket]],
 ) -> None:
-    """One way, both ways, a share of them, and none when the harm is taken back."""
+    """Drop rules affect only the given direction and share, and can be removed."""
     one, two, three = sockets
     assert arrived(one, two) == arrived(two, one) == PACKETS
     two[0].filter.drop({one[0].address: 100})
@@ -73,7 +73,7 @@ def test_packets_are_dropped_in_the_directions_that_were_said(
 
 
 def test_a_network_leaves_nothing_behind() -> None:
-    """Also when what happens in it fails."""
+    """Namespaces are deleted even if the block raises."""
     with pytest.raises(ZeroDivisionError), network(2) as hosts:
         names = [host.name for host in hosts]
         assert all(Path("/run/netns", name).exists() for name in names)
@@ -82,7 +82,7 @@ def test_a_network_leaves_nothing_behind() -> None:
 
 
 class Silent(RaftHost):
-    """A node that takes commands and never answers."""
+    """A node that never responds."""
 
     clients: RegisterClients
 
@@ -90,14 +90,14 @@ class Silent(RaftHost):
         self.node_id = 1
 
     async def ask(self, *command: object, seconds: float) -> dict[str, object]:
-        """Answer as one that is asked in vain, for the last time."""
+        """Stop the clients, and report an unknown outcome."""
         self.clients.stop()
         return UNKNOWN_LATE
 
 
 @pytest.mark.asyncio
 async def test_what_a_client_does_not_learn_is_recorded_as_unknown() -> None:
-    """Even the last operation: it may take effect after everybody has gone."""
+    """The last operation is recorded too, since it may take effect after the clients stop."""
     node = Silent()
     node.clients = RegisterClients([node], random.Random(1), ("local",))
     await node.clients.run(1)
@@ -109,7 +109,7 @@ async def test_what_a_client_does_not_learn_is_recorded_as_unknown() -> None:
 async def test_histories_under_harm_are_linearizable(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Partitions both ways and one way, loss, frozen and killed leaders, clocks that jump."""
+    """The history is linearizable under partitions, loss, pauses, kills and clock jumps."""
     library = wall_clock.build(tmp_path)
     if isinstance(library, str):
         with capsys.disabled():

@@ -1,4 +1,4 @@
-"""A query of the Nexmark example has each event in its windows once, whoever is killed."""
+"""A Nexmark query counts each event once in its windows, despite process kills."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ VICTIMS = (
     ("hot-items-sidecar", "router-1"),
     ("hot-items", "hot-items-sidecar", "results"),
 )
-"""Killed in one moment, one group after the other."""
+"""Groups of processes. Each group is killed at once, in this order."""
 ANSWERS_BETWEEN = 20
 
 
 async def test_windows_count_each_event_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The answers are those of plain Python, up to the last window."""
+    """The results match a plain Python computation, including the last window."""
     results = tmp_path / "results.sqlite"
     environment = {
         "NEXMARK_EVENTS": str(EVENTS),

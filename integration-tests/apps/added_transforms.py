@@ -1,4 +1,4 @@
-"""Transforms that a new version of a pipeline adds: a good one with a state, and two bad ones."""
+"""Transforms that a new pipeline version adds: a stateful one and two failing ones."""
 
 import os
 

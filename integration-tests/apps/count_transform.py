@@ -1,6 +1,6 @@
-"""A transform that numbers the records of each partition: a record counted twice shows.
+"""A transform that numbers each partition's records, which exposes double counting.
 
-With COUNT_OTHERS it remembers so many entries that never change, too.
+`COUNT_OTHERS` adds that many state entries that never change.
 """
 
 import os

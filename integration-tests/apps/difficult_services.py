@@ -1,4 +1,4 @@
-"""Good services, and such as raise, never answer, reject, go back, and send what is too large."""
+"""Working services, and services that raise, hang, reject, rewind or emit oversized records."""
 
 import asyncio
 import os
@@ -20,7 +20,7 @@ async def numbers(resume: int | None) -> AsyncGenerator[tuple[int, int], None]:
 
 @source(bounded=True, stable_offsets=True)
 async def wavering(resume: int | None) -> AsyncGenerator[tuple[int, int], None]:
-    """Goes back in its offsets the first time it is read, and only then."""
+    """Emit a decreasing offset, on the first read only."""
     opened.append(resume or 0)
     offsets = [*range(opened[-1], COUNT)]
     if len(opened) == 1:

@@ -1,4 +1,4 @@
-"""Numbered records in two partitions, at a steady pace, until a file says that it is enough."""
+"""Emit numbered records in two partitions at a steady rate, until a stop file exists."""
 
 import asyncio
 import os

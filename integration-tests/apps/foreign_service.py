@@ -1,5 +1,6 @@
-"""A gRPC server without our SDK that lists a Transform: `garbage` answers nonsense, `hollow` has
-none behind the name that reflection shows.
+"""A gRPC server without the SDK that advertises a Transform.
+
+`garbage` responds with invalid bytes, and `hollow` does not implement the advertised service.
 """
 
 import os

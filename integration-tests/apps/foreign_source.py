@@ -1,4 +1,4 @@
-"""A bounded source without conveyor-sdk: its positions are two bytes that are no text."""
+"""A bounded source without conveyor-sdk, whose positions are two non-text bytes."""
 
 import json
 import os

@@ -1,6 +1,4 @@
-"""A source of records with a private text in each, and a sink that says what it was given when it
-refuses one.
-"""
+"""A source of records with private text, and a sink whose rejections quote its config."""
 
 import asyncio
 import os

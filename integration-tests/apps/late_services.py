@@ -1,4 +1,4 @@
-"""Clicks counted by minute, of which some come when their minute has closed."""
+"""Counts clicks per minute. Some clicks arrive after their window has closed."""
 
 import asyncio
 import os
@@ -17,7 +17,7 @@ BEGIN = datetime(2020, 1, 1, tzinfo=UTC)
 
 @source(stable_offsets=True)
 async def clicks(resume: int | None) -> AsyncGenerator[tuple[Record[int], int], None]:
-    """Each line of a file that grows is the second of a click."""
+    """Read a growing file in which each line is the second of a click."""
     offset = resume or 0
     while True:
         for second in map(int, (FOLDER / "clicks").read_text().split("\n")[offset:-1]):

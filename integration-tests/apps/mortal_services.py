@@ -1,6 +1,6 @@
-"""Parcels, a stamp that dies of one of them, and a shelf that refuses some, until they are mended.
+"""A source of parcels, a transform that crashes on one, and a sink that rejects some.
 
-``MENDED`` names a file: when it exists, both do their work.
+Both failures stop once the file that `MENDED` names exists.
 """
 
 import os
@@ -32,7 +32,7 @@ def stamp(number: int) -> int:
 
 @sink
 def shelf(numbers: list[int]) -> None:
-    """Refuse a batch's misfits one by one; each of the others is a line on disk."""
+    """Reject the bad parcels individually, and write a line for each other parcel."""
     misfits = {place: n for place, n in enumerate(numbers) if n in REFUSED and not MENDED.exists()}
     with OUTPUT.open("a") as file:
         file.writelines(f"{n}\n" for place, n in enumerate(numbers) if place not in misfits)

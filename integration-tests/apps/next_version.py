@@ -1,4 +1,4 @@
-"""Services with other names for the stages of a pipeline that numbers and adds up records."""
+"""Renamed services for the stages of a pipeline that numbers and sums records."""
 
 import os
 import sqlite3

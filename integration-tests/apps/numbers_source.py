@@ -1,7 +1,7 @@
-"""A bounded source of numbered records in two partitions, at a steady pace.
+"""A bounded source of numbered records in two partitions, at a steady rate.
 
-A file may say that the first ones are no longer kept; another one, that the last tenth is held back
-for as long as it is there.
+One optional file holds the oldest retained offset. While another exists, the last tenth is held
+back.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
-"""Numbered records in four partitions until a file says that it is enough; no stable offsets.
+"""Numbered records in four partitions without stable offsets, until a stop file exists.
 
-So a record that is read again is another one to everybody after the source.
+Downstream stages therefore cannot recognize a record that is read again.
 """
 
 import asyncio

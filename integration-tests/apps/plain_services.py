@@ -1,6 +1,6 @@
-"""A transform and a sink as plain grpcio servers, which stop as grpcio's own examples do.
+"""A transform and a sink as plain grpcio servers, with grpcio's usual graceful shutdown.
 
-The server closes its port first, then answers the calls that it has.
+The server closes its port first, and then finishes the calls in flight.
 """
 
 import os
@@ -64,7 +64,7 @@ class Append(sink_pb2_grpc.SinkServicer):
 
 
 class Info(info_pb2_grpc.ServiceInfoServicer):
-    """Says the name of the one service."""
+    """Describes the process's only service."""
 
     def __init__(self, name: str, kind: "info_pb2.Kind.ValueType") -> None:
         self._service = info_pb2.ServiceDescription(name=name, kind=kind)

@@ -1,4 +1,4 @@
-"""A sink that keeps nothing and refuses every fiftieth record, which becomes a dead letter."""
+"""A sink that stores nothing and rejects every fiftieth record."""
 
 from conveyor_sdk import Reject, run, sink
 

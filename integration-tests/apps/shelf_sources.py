@@ -8,7 +8,7 @@ FILES = ["a.csv", "b.csv", "c d.csv", "e.csv"]
 
 
 def after(index: int) -> Iterator[tuple[dict[str, object], int]]:
-    """The files from an index on, each with its own."""
+    """Yield the files from `index` on, each with its index."""
     for each in range(index, len(FILES)):
         yield {"partition": FILES[each], "offset": each}, each
 

@@ -1,6 +1,6 @@
-"""A web shop: orders, of which some are refused; a ledger and a mail server that do not keep up.
+"""A web shop with some rejected orders, a slow ledger and a failing mail server.
 
-``MENDED`` names a file: when it exists, nothing is refused any more.
+No order is rejected once the file that `MENDED` names exists.
 """
 
 import asyncio
@@ -13,7 +13,7 @@ from conveyor_sdk import Record, Reject, Retry, run, sink, source, transform
 MENDED = Path(os.environ["MENDED"])
 TOGETHER, PAUSE_S = 5, float(os.environ.get("SHOP_PAUSE_S", "0.25"))
 ITEMS = ("tea", "lamp", "chair", "<b>book</b>")
-"""One has a name that would be markup, if anybody took it for that."""
+"""One name contains markup, to test escaping."""
 
 
 @source(partitions=["north", "south"])
@@ -53,12 +53,12 @@ def checked(order: dict) -> dict | None:
 
 @sink
 def alerts(batch: list[dict]) -> None:
-    """Take them all."""
+    """Accept every record."""
 
 
 @sink
 async def ledger(batch: list[dict]) -> None:
-    """Take them one by one, like a database with a long queue."""
+    """Respond slowly, like an overloaded database."""
     await asyncio.sleep(2.5)
 
 

@@ -1,5 +1,6 @@
-"""A router or a sidecar (the first argument) for which days are seconds: certificates are valid for
-`CERTIFICATE_SECONDS`, and are looked at every second. All else is as it always is.
+"""Run a router or a sidecar (the first argument) with short-lived certificates.
+
+Certificates are valid for `CERTIFICATE_SECONDS` and are checked every second.
 """
 
 import os

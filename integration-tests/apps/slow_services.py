@@ -1,14 +1,14 @@
-"""Services that take their time, as a web call or a model does.
+"""Slow services, like those that call a web API or a model.
 
-`KIND` says what to serve: `source` (numbers 0 to COUNT), or a sink of one of these kinds:
+`KIND` selects `source` (the numbers below `COUNT`) or one of these sinks:
 
-* `sink`: SECONDS for each record, one at a time;
-* `concurrent`: the same, ten handlers at once;
-* `tiring`: quick for the first 130 records, then SECONDS for each;
-* `broken`: raises for each record at once;
-* `plain` and `plain-tiring`: the same two in grpcio alone, as somebody without our SDK writes them.
+- `sink`: takes `SECONDS` per record, one at a time.
+- `concurrent`: the same, with ten concurrent handlers.
+- `tiring`: fast for the first 130 records, then `SECONDS` per record.
+- `broken`: raises immediately for every record.
+- `plain` and `plain-tiring`: `sink` and `tiring` in plain grpcio, without the SDK.
 
-Each call of a sink appends the number to the file OUT.
+A sink appends each number to the file `OUT`.
 """
 
 import itertools

@@ -1,6 +1,7 @@
-"""Sales of some products, counted and added up by minute; each argument names a service to run.
+"""Counts product sales and sums them per minute. Each argument names a service to run.
 
-The source goes on until the folder SPREAD_END is there, and says in it how far each partition came.
+The source runs until the directory `SPREAD_END` exists, and writes each partition's end offset
+there.
 """
 
 import asyncio

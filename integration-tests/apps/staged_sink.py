@@ -1,4 +1,4 @@
-"""A sink that commits in two phases, to a target that keeps what is prepared for 15 minutes."""
+"""A two-phase sink whose destination keeps prepared transactions for 15 minutes."""
 
 import os
 from pathlib import Path

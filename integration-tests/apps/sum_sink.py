@@ -1,4 +1,4 @@
-"""A sink that adds up what it is given, and has no other way to know a record again."""
+"""A sink that increments totals, so it has no key of its own to deduplicate on."""
 
 import os
 import sqlite3

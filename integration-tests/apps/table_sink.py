@@ -1,4 +1,4 @@
-"""An idempotent sink: rows of one table, whose key is the lineage of the record."""
+"""An idempotent sink that writes rows keyed by record ID."""
 
 import os
 import sqlite3

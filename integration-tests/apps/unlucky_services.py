@@ -1,4 +1,4 @@
-"""A source with a value that is no JSON, and services whose connections break in the middle."""
+"""Sources with invalid values, and services whose connections break during a call."""
 
 import asyncio
 import os
@@ -15,7 +15,7 @@ lost: set[str] = set()
 
 
 async def lose_connection(name: str) -> None:
-    """Cancel who waits, once for each name, as client libraries do when their connection breaks."""
+    """Cancel the awaiting task once per name, as client libraries do on a lost connection."""
     if name not in lost:
         lost.add(name)
         answer = asyncio.get_running_loop().create_future()

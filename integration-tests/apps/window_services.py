@@ -88,7 +88,7 @@ def closed_shares(state: State) -> Iterator[list[object]]:
 
 @transform
 def counted(record: Record[object], state: State) -> list[int]:
-    """The file that `KIND` names has the kind of its state; at first it stops after the orders."""
+    """Count in the kind of state that the file `KIND` names. If it is empty, stall at the sales."""
     if record.type == "sale" and not KIND:
         raise Busy("waiting for the next version", after=0.2)
     seen = state.maps("seen", of=int)["all"] if KIND == "maps" else state.values("seen", of=int)

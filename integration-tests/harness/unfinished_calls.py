@@ -1,4 +1,4 @@
-"""A client of HTTP/2 that begins calls and never ends them, and keeps to flow control meanwhile."""
+"""An HTTP/2 client that starts calls and never finishes them, while obeying flow control."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ FRAME_BYTES = 16_384
 
 
 class Unfinished:
-    """One connection with many calls, none of which has its whole request."""
+    """One connection with many incomplete requests."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
@@ -47,7 +47,7 @@ class Unfinished:
 
     @classmethod
     async def connect(cls, address: str, credentials: Credentials) -> Unfinished:
-        """Connect to a secured router as somebody."""
+        """Connect to a secured router with the given credentials."""
         context = credentials.socket_context(ssl.Purpose.SERVER_AUTH)
         context.set_alpn_protocols(["h2"])
         host, _, port = address.rpartition(":")
@@ -59,9 +59,9 @@ class Unfinished:
         return sender
 
     async def send_halves(self, method: str, streams: int, size: int) -> None:
-        """Begin a call on each stream, and send half of a message as far as the server takes it.
+        """Start a call on each stream, and send half of a message as flow control allows.
 
-        Goes on until cancelled: the server may take more later.
+        Runs until cancelled, because the server may accept more later.
         """
         encoder = Encoder()
         left = {}
@@ -117,12 +117,12 @@ class Unfinished:
                 self.refused[stream] = str(said["grpc-status"])
 
     def close(self) -> None:
-        """End the connection at once, whatever the server still wants."""
+        """Abort the connection."""
         self._writer.transport.abort()
 
 
 def reset_at_once(method: str, streams: int) -> bytes:
-    """Return the frames that begin calls, and take each back in the same moment."""
+    """Return frames that start calls and immediately cancel each one."""
     encoder, frames = Encoder(), []
     for number in range(1, 2 * streams, 2):
         block = encoder.encode(_request(method))

@@ -1,10 +1,7 @@
-"""A wall clock that jumps: a small library that is loaded before a process and shifts its time.
+"""A preloaded library that shifts one process's wall clock, as a bad NTP server would.
 
-What for: `time.time()` of one process jumps by an hour while its monotonic clock goes on, as after
-a wrong NTP server. Tools that change the speed of clocks make Python's sleeps hang; this one adds
-an offset to the wall clock, read from a file at each call, and touches nothing else.
-
-Needs a C compiler, and says so if there is none.
+The monotonic clock is unaffected. Tools that change the speed of clocks make Python's sleeps hang,
+so this library only adds an offset, which it reads from a file on each call. Requires a C compiler.
 """
 
 from __future__ import annotations
@@ -67,7 +64,7 @@ time_t time(time_t *where) {
 
 
 class WallClock:
-    """The wall clock of one process, which is to be started with `environment`."""
+    """The wall clock of one process, which must be started with `environment`."""
 
     def __init__(self, library: Path, file: Path) -> None:
         self._file = file
@@ -75,13 +72,13 @@ class WallClock:
         self.shift(0)
 
     def shift(self, seconds: float) -> None:
-        """Let the clock be so much ahead of the true time from now on."""
+        """Set the clock's offset from the real time."""
         with self._file.open("r+b" if self._file.exists() else "wb") as file:
             file.write(struct.pack("=q", int(seconds * 1e9)))
 
 
 def build(folder: Path) -> Path | str:
-    """Compile the library; return where it is, or why there is none."""
+    """Compile the library; return its path, or the reason for failure."""
     library = compiled(folder, "wall_clock", _SOURCE)
     if isinstance(library, str):
         return library
