@@ -502,7 +502,7 @@ def test_a_bounded_pipeline_completes(world):
     )
     assert not world.state.instances
     world.sidecar("a", "source:src", partitions=("1", "2", "3"), bounded=True, boot="b2")
-    assert world.plan() == [], "complete is complete until somebody asks again"
+    assert world.plan() == [], "it stays completed until it is enabled again"
     world.raft.apply(C.EnablePipeline(pipeline_id=P))
     world.settle()
     assert world.phase() == (RUNNING, "")

@@ -1,4 +1,4 @@
-"""Where a sidecar listens and is reached; `integration-tests/test_pods.py` has it on a network."""
+"""A sidecar's listen and advertised addresses; see also `integration-tests/test_pods.py`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def addresses(**environ: str) -> OwnAddresses:
 )
 @pytest.mark.asyncio
 async def test_what_is_set_is_bound(environ: dict[str, str], listens: str, local: str) -> None:
-    """Processes beside the sidecar reach it on loopback; so do others whose routers are there."""
+    """Local processes use the loopback address, as do peers if the routers are on loopback."""
     own = addresses(**environ)
     own.port = 7
     assert (own.listen_address, own.local) == (listens, local)
@@ -33,7 +33,7 @@ async def test_what_is_set_is_bound(environ: dict[str, str], listens: str, local
 
 @pytest.mark.asyncio
 async def test_the_address_towards_the_routers_is_found_with_any_of_them() -> None:
-    """An address that leads nowhere is passed over, and named if there is no other."""
+    """An unroutable address is skipped, and named in the error if there is no other."""
     nowhere = "[fe80::1%nowhere]:1"
     assert await address_towards([nowhere, "127.0.0.1:50051"]) == "127.0.0.1"
     with pytest.raises(OSError, match="nowhere"):
@@ -44,7 +44,7 @@ async def test_the_address_towards_the_routers_is_found_with_any_of_them() -> No
 async def test_a_sidecar_beside_one_router_of_many_machines_says_that_it_is_hidden(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """Others call the routers over a network, and would look for the sidecar there."""
+    """A sidecar that uses loopback in a multi-host cluster warns that peers cannot reach it."""
     own = addresses()
     await own.settle(None)  # type: ignore[arg-type]  # routers on loopback are not asked
     own.compare(["127.0.0.1:50051"])

@@ -1,4 +1,4 @@
-"""Services whose servers ask for a new connection now and then, as those behind balancers do."""
+"""Services that periodically ask for a new connection, as behind a load balancer."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ SERVICE = "conveyor.service.v1."
 
 
 class Trickle:
-    """A source without our SDK that takes two seconds for its numbers."""
+    """A plain gRPC source that takes two seconds to send its numbers."""
 
     def __init__(self) -> None:
         self.streams = 0
@@ -55,7 +55,7 @@ class Trickle:
 
 
 class Unhurried:
-    """A sink without our SDK that has a call under way most of the time."""
+    """A plain gRPC sink that has a call in progress most of the time."""
 
     def __init__(self, *, streams: bool) -> None:
         self.written: list[int] = []
@@ -86,7 +86,7 @@ class Unhurried:
 async def test_a_new_connection_is_no_failure(
     router, sidecar, serve, caplog, streams, client
 ) -> None:
-    """Nothing is warned of, and no record comes twice."""
+    """Connection aging causes no warnings and no duplicates."""
     source, sink = Trickle(), Unhurried(streams=streams)
     reads = await serve([SERVICE + "Source"], add=source.add, options=AGEING)
     writes = await serve([SERVICE + "Sink"], add=sink.add, options=AGEING)
@@ -105,7 +105,7 @@ async def test_a_new_connection_is_no_failure(
 
 @pytest.mark.asyncio
 async def test_a_goaway_is_heard_on_the_connection_of_streams_alone(serve) -> None:
-    """It has an age of its own, of which the channel knows nothing. What is under way goes on."""
+    """A GOAWAY on the separate stream connection is detected, and calls in progress continue."""
     sink = Unhurried(streams=True)
     port = await serve(None, add=sink.add, options=[("grpc.max_connection_age_ms", 500)])
     endpoint, path = f"127.0.0.1:{port}", f"/{SERVICE}Sink/WriteStream"
@@ -122,7 +122,7 @@ async def test_a_goaway_is_heard_on_the_connection_of_streams_alone(serve) -> No
 async def test_a_service_that_takes_no_new_connection_is_worth_a_warning(
     router, sidecar, serve, caplog
 ) -> None:
-    """It has stopped, and no scan says so."""
+    """A service that refuses the new connection is logged as down before any scan notices."""
     source, sink = Trickle(), Unhurried(streams=True)
     reads = await serve([SERVICE + "Source"], add=source.add)
     writes = await serve([SERVICE + "Sink"], add=sink.add)

@@ -1,7 +1,7 @@
-"""The table of docs/error-handling.md, line by line, with plain gRPC services.
+"""Every row of the tables in docs/error-handling.md, checked against real services.
 
-Each line has a handler here that answers so whenever record 7 is in a call. What becomes of this
-record, of the others and of the service is read from the table.
+Each row has a handler that responds that way whenever record 7 is in a call. The expected result
+for that record, the other records and the service is read from the table.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ async def numbers(resume: int | None) -> AsyncIterator[tuple[int, int]]:
 
 @source(name="numbers", bounded=True)
 async def large_numbers(resume: int | None) -> AsyncIterator[tuple[str, int]]:
-    """Digits: one record is above the limit alone, the others are together."""
+    """Yield strings of digits: one exceeds the limit alone, and the others only together."""
     for number in range(resume or 0, COUNT):
         yield str(number) * (LIMIT if number == SPECIAL else LIMIT // 4), number + 1
 
@@ -57,7 +57,7 @@ def failure(kind: record_pb2.FailureKind.ValueType) -> record_pb2.Failure:
 
 
 def retry_info() -> bytes:
-    """A `google.rpc.Status` whose details ask for a pause of 5 ms."""
+    """Return a `google.rpc.Status` whose details request a pause of 5 ms."""
     delay = Duration(nanos=5_000_000).SerializeToString()
     info = Any(
         type_url="type.googleapis.com/google.rpc.RetryInfo",
@@ -87,7 +87,7 @@ async def large_answer(context: Context) -> bytes:
 
 
 LIMIT = 64 * 1024
-"""Bytes of a message that the sinks here take and give."""
+"""The message size limit of the sinks in this file, in bytes."""
 PASSED_ON = (
     "failed to connect to all addresses; last error: UNKNOWN: ipv4:127.0.0.1:9: "
     "Failed to connect to remote host: connect: Connection refused (111)"
@@ -104,7 +104,8 @@ CASES: dict[tuple[str, str], list[Case]] = {
         status("OUT_OF_RANGE", "no such page"),
     ],
     ("`UNIMPLEMENTED`", "handler"): [
-        status("UNIMPLEMENTED", "Method not found!"),  # of a call of its own
+        # The handler propagates this from its own call.
+        status("UNIMPLEMENTED", "Method not found!"),
         status("UNIMPLEMENTED", "unknown method Save for service acme.Shop"),
         status("UNIMPLEMENTED", "nobody has written this case yet"),
     ],
@@ -135,7 +136,7 @@ CASES: dict[tuple[str, str], list[Case]] = {
     ("`RESOURCE_EXHAUSTED`, because the request is too large", "gRPC library"): ["large"],
     ("`RESOURCE_EXHAUSTED`, because the response is too large", "gRPC library"): [large_answer],
     ("None within the stage's timeout", "process"): [silent],
-    ("None, because the process died", "process"): [],  # see test_mortal_services.py
+    ("None, because the process died", "process"): [],  # See test_mortal_services.py.
     ("A malformed response", "handler"): [garbage],
     ("A response about records that were not in the call", "handler"): [stranger],
 }
@@ -175,13 +176,13 @@ RAISED: dict[str, list[Exception]] = {
 
 
 def test_each_line_of_the_tables_is_tried() -> None:
-    """And nothing that is not in them."""
+    """The cases here match the rows of the tables exactly."""
     assert set(CASES) == set(table())
     assert set(RAISED) == set(exceptions())
 
 
 class Shop:
-    """A sink without our SDK that answers as it is told when it has record 7."""
+    """A plain gRPC sink that gives the configured response to calls with record 7."""
 
     def __init__(self, case: Case, times: int) -> None:
         self.case = case
@@ -204,7 +205,7 @@ class Shop:
         return answer.SerializeToString()
 
     def add(self, server: grpc.aio.Server) -> None:
-        """Serve it, unless the method is what is missing."""
+        """Add the sink to a server, unless the case is a missing method."""
         if self.case == "no method":
             return
         handlers = {"Write": grpc.unary_unary_rpc_method_handler(self.write)}
@@ -287,7 +288,7 @@ async def test_a_record_s_answer_decides_about_the_record(
 async def test_what_a_handler_raises_decides_about_its_record(
     router, sidecar, tmp_path, line: str, error: Exception
 ) -> None:
-    """The same with conveyor-sdk."""
+    """Exceptions in a conveyor-sdk handler have the documented results."""
     record = exceptions()[line]
     left = REFUSALS if record == "wait" else 1_000
     written: list[int] = []

@@ -1,4 +1,4 @@
-"""Services that misbehave: each bad record ends as a dead letter, everything else goes on."""
+"""With misbehaving services, each bad record is dead-lettered and the rest are delivered."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def finished(router) -> Callable[[], bool]:
 
 @pytest.fixture
 def run(router, sidecar, collected):
-    """Run numbers > work > collect to its end; returns what was written."""
+    """Return a function that runs numbers > work > collect and returns the written values."""
 
     async def run(work_port: int, document: dict[str, object]) -> list[int]:
         async with Server([numbers]) as first, Server([collected.service]) as last:
@@ -67,7 +67,7 @@ def run(router, sidecar, collected):
 
 @pytest.mark.asyncio
 async def test_a_transform_that_raises_costs_only_the_records_it_raises_for(run, tmp_path) -> None:
-    """Reject is a dead letter at once, an exception after the stage's attempts; the rest flows."""
+    """`Reject` dead-letters at once, other exceptions after the last attempt; the rest flows."""
 
     @transform(name="work")
     def work(value: int) -> int:
@@ -90,7 +90,7 @@ async def test_a_transform_that_raises_costs_only_the_records_it_raises_for(run,
 
 
 def raw_transform(answer: Callable[[bytes], object]):
-    """Add a Transform whose Process answers with any bytes."""
+    """Return a function that adds a Transform whose `Process` responds with arbitrary bytes."""
 
     async def process(request: bytes, context: grpc.aio.ServicerContext) -> object:
         reply = answer(request)
@@ -127,7 +127,7 @@ def parents_missing(request: bytes) -> bytes:
 async def test_a_transform_without_usable_answers_makes_dead_letters_and_the_source_ends(
     run, serve, tmp_path, case
 ) -> None:
-    """Garbage, a broken contract and silence all end: the pipeline completes, nothing is lost."""
+    """Malformed, invalid or missing responses dead-letter every record; the pipeline completes."""
     answer, reason, timeout = case
     work = info_pb2.ServiceDescription(name="work", kind=info_pb2.KIND_TRANSFORM)
     port = await serve(
@@ -146,7 +146,7 @@ async def test_a_transform_without_usable_answers_makes_dead_letters_and_the_sou
 async def test_a_process_that_only_lists_transform_is_withdrawn_until_it_is_replaced(
     router, sidecar, serve, collected
 ) -> None:
-    """UNIMPLEMENTED is no attempt: the records wait, and flow when a real one takes the port."""
+    """`UNIMPLEMENTED` uses no attempt: records wait until a real service takes the port."""
     work = info_pb2.ServiceDescription(name="work", kind=info_pb2.KIND_TRANSFORM)
     port = await serve(["conveyor.service.v1.ServiceInfo", "conveyor.service.v1.Transform"], [work])
 
@@ -173,7 +173,7 @@ async def test_a_process_that_only_lists_transform_is_withdrawn_until_it_is_repl
 async def test_a_source_that_passes_unimplemented_on_is_read_again(
     router, sidecar, serve, collected
 ) -> None:
-    """It has the method; what it calls itself had none for a moment."""
+    """A source that propagates `UNIMPLEMENTED` from its own call is retried, not withdrawn."""
     opened = 0
 
     async def read(requests: object, context: grpc.aio.ServicerContext) -> None:
@@ -217,7 +217,7 @@ async def test_a_source_that_passes_unimplemented_on_is_read_again(
 async def test_records_wait_while_another_service_has_the_port_of_theirs(
     router, sidecar, collected, free_port: int, monkeypatch, noticed: bool
 ) -> None:
-    """Until the sidecar looks again it calls a stranger, who knows no such service."""
+    """Records wait while another service has the port, whether or not a scan notices it."""
     monkeypatch.setattr(registration, "SECOND_CHANCE_S", 30.0 if noticed else 0.5)
     stages = [
         {"id": "n", "source": "n"},
@@ -249,7 +249,7 @@ async def test_records_wait_while_another_service_has_the_port_of_theirs(
 async def test_a_sink_that_rejects_some_records_writes_the_others(
     router, sidecar, tmp_path
 ) -> None:
-    """Failures of a sink are by record."""
+    """A sink's failures apply to individual records."""
     kept: list[int] = []
 
     @transform(name="work")
@@ -283,7 +283,7 @@ async def test_a_sink_that_rejects_some_records_writes_the_others(
 async def test_a_source_that_replays_in_another_order_is_named_and_read_again(
     router, sidecar, serve, caplog, collected
 ) -> None:
-    """Offsets that go back break their promise: the stream is opened anew where it was good."""
+    """Decreasing offsets are logged, and the stream is reopened at the last valid position."""
     opened: list[int] = []
 
     async def read(requests: object, context: grpc.aio.ServicerContext) -> None:
@@ -334,7 +334,7 @@ async def test_a_source_that_replays_in_another_order_is_named_and_read_again(
 async def test_a_record_above_the_limit_is_a_named_tombstone(
     router, sidecar, tmp_path, collected
 ) -> None:
-    """What is too large to travel is named with its size, and the rest goes on."""
+    """An oversize record is dead-lettered with its size, and the others are delivered."""
 
     @source(name="numbers", bounded=True)
     async def large(resume: bytes | None) -> AsyncIterator[tuple[object, bytes]]:
@@ -367,7 +367,7 @@ async def test_a_record_above_the_limit_is_a_named_tombstone(
 async def test_a_value_that_a_source_cannot_send_stops_nobody(
     router, sidecar, tmp_path, collected
 ) -> None:
-    """It is a dead letter with its field, its value and its place; the position moves past it."""
+    """An unencodable value is dead-lettered with its field, value and ordinal, and skipped."""
 
     @source(name="numbers", bounded=True)
     async def rows(resume: int | None) -> AsyncIterator[tuple[object, int]]:

@@ -1,6 +1,6 @@
-"""One contract for everything that carries lanes: in memory, gRPC, streams over TCP, TLS and unix.
+"""The contract of all lane transports: in memory, gRPC, and streams over TCP, TLS and Unix.
 
-The engine relies on what stands here and knows nothing else of the carrier.
+The engine relies only on these properties of a transport.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ Send = Callable[[core.LaneMessage], object]
 
 @dataclass
 class Inbox:
-    """Events as they come, with a way to wait for the next."""
+    """A queue of events that tests can wait on."""
 
     events: asyncio.Queue[Event] = field(default_factory=lambda: asyncio.Queue(10_000))
 
@@ -59,7 +59,7 @@ class Inbox:
 
 @dataclass
 class Link:
-    """An open link: how each end speaks and lets go, and what it has heard."""
+    """An open link, with each end's send function and received events."""
 
     here: Inbox
     there: Inbox
@@ -69,7 +69,7 @@ class Link:
 
 
 def contexts(folder: Path) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    """TLS 1.3 for the two ends, each with a certificate and asking for the other's."""
+    """Return the server and client contexts for mutual TLS 1.3."""
     authority = Authority()
     found = []
     for purpose in (ssl.Purpose.CLIENT_AUTH, ssl.Purpose.SERVER_AUTH):
@@ -85,7 +85,7 @@ def contexts(folder: Path) -> tuple[ssl.SSLContext, ssl.SSLContext]:
 
 @asynccontextmanager
 async def in_memory() -> AsyncIterator[Link]:
-    """The simulator's network, which jumps over all waiting."""
+    """Yield a link on the simulator's network, which skips all delays."""
     world = World(1)
     network = Network(world, latency_ms=5, repeats=0)
     here, there = Inbox(), Inbox()
@@ -109,7 +109,7 @@ async def in_memory() -> AsyncIterator[Link]:
 
 @asynccontextmanager
 async def between_sidecars(kind: str, folder: Path) -> AsyncIterator[Link]:
-    """What a sidecar has for its peers: over gRPC, or over the stream that it leads to."""
+    """Yield a link between two sidecars, over gRPC or the stream transport."""
     here, there = Inbox(), Inbox()
     server, client = contexts(folder) if kind == "tls" else (None, None)
     streams = None if kind == "grpc" else StreamLimits()
@@ -137,7 +137,7 @@ async def between_sidecars(kind: str, folder: Path) -> AsyncIterator[Link]:
 
 @asynccontextmanager
 async def over_unix_socket() -> AsyncIterator[Link]:
-    """Two ends of a stream without a network."""
+    """Yield a link over a Unix socket."""
     here, there = Inbox(), Inbox()
     near, far = StreamLink("one", here.post), StreamLink("from-peer-1", there.post)
 
@@ -159,7 +159,7 @@ async def over_unix_socket() -> AsyncIterator[Link]:
 
 @pytest_asyncio.fixture(params=CARRIERS)
 async def link(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Link]:
-    """An open link over each carrier."""
+    """Yield an open link over each transport."""
     if request.param == "memory":
         opened = in_memory()
     elif request.param == "unix":
@@ -172,7 +172,7 @@ async def link(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[
 
 
 def frame(sequence: int, size: int):
-    """A frame of two records, the first with `size` bytes."""
+    """Return a frame of two records, the first with `size` bytes."""
     records = [record_pb2.Record(payload=bytes(size)), record_pb2.Record(key=b"k")]
     fields = [record_field(record.SerializeToString()) for record in records]
     made = from_records(
@@ -183,7 +183,7 @@ def frame(sequence: int, size: int):
 
 @pytest.mark.asyncio
 async def test_bundles_arrive_equal_and_in_their_order(link: Link) -> None:
-    """Whatever they hold; joined on the way or not, the parts come in the order of their making."""
+    """Frames arrive unchanged and in order, whether or not their messages were merged."""
     link.send(HELLO)
     first = await link.there.next(LaneMessageReceived)
     assert first.message == HELLO
@@ -200,7 +200,7 @@ async def test_bundles_arrive_equal_and_in_their_order(link: Link) -> None:
 
 @pytest.mark.asyncio
 async def test_both_directions_are_independent(link: Link) -> None:
-    """Credit and done travel against the frames."""
+    """Credit and acknowledgements flow in the opposite direction to frames."""
     link.send(HELLO)
     await link.there.next(LaneMessageReceived)
     answer = core.LaneMessage(credits=[core.LaneCredit(1, 2, 3)], done=[core.Done(1, 4, [(6, 9)])])
@@ -212,7 +212,7 @@ async def test_both_directions_are_independent(link: Link) -> None:
 
 @pytest.mark.asyncio
 async def test_who_lets_go_is_heard_to_the_end_and_hears_nothing_more(link: Link) -> None:
-    """The last words leave, the other end is told that the link is down, this end is silent."""
+    """Closing a link delivers the queued messages, and then the peer gets `LinkDown`."""
     link.send(HELLO)
     last = core.LaneMessage(ends=[core.End(1, 2, "over")])
     await link.there.next(LaneMessageReceived)

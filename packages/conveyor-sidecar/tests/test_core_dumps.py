@@ -1,4 +1,4 @@
-"""What a sidecar knows does not end in a core dump, unless somebody asks for one."""
+"""A sidecar writes no core dump unless that is enabled."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import pytest
 
 @pytest.fixture
 def allowed() -> Iterator[None]:
-    """Let processes leave core dumps that begin here."""
+    """Allow child processes to write core dumps."""
     before = resource.getrlimit(resource.RLIMIT_CORE)
     resource.setrlimit(resource.RLIMIT_CORE, (before[1], before[1]))
     yield
@@ -26,14 +26,15 @@ def allowed() -> Iterator[None]:
 @pytest.mark.usefixtures("allowed")
 @pytest.mark.parametrize("asked", ["false", "true"])
 def test_a_crash_leaves_memory_behind_only_for_who_wants_it(tmp_path: Path, asked: str) -> None:
-    """The limit speaks of files; the other half is for systems that hand dumps to a program."""
+    """Core dumps are off by default, both to files and on systems that pipe them to a program."""
     environment = {
         **os.environ,
         "CONVEYOR_DATA_DIR": str(tmp_path / "data"),
         "CONVEYOR_CORE_DUMPS": asked,
         "GRPC_PORT": "0",
     }
-    program = f"import os; os.chdir({str(tmp_path)!r})\n"  # where the dump would be
+    # A dump would be written to the working directory.
+    program = f"import os; os.chdir({str(tmp_path)!r})\n"
     program += "from conveyor_sidecar.main import main; main()"
     sidecar = os.posix_spawn(sys.executable, [sys.executable, "-c", program], environment)
     try:

@@ -1,4 +1,4 @@
-"""What a broken link or peer makes of a bundle: refused with a sentence, or harmless."""
+"""A corrupted lane message is either rejected or harmless."""
 
 from __future__ import annotations
 
@@ -42,13 +42,13 @@ BUNDLE = LaneMessage(
 
 
 def truncated(data: bytes) -> Iterator[bytes]:
-    """Every beginning of it."""
+    """Yield every prefix of the data."""
     for end in range(len(data)):
         yield data[:end]
 
 
 def flipped(data: bytes) -> Iterator[bytes]:
-    """It with each of its bits turned over."""
+    """Yield the data with each single bit flipped."""
     for place in range(8 * len(data)):
         changed = bytearray(data)
         changed[place // 8] ^= 1 << place % 8
@@ -58,7 +58,7 @@ def flipped(data: bytes) -> Iterator[bytes]:
 @pytest.mark.slow
 @pytest.mark.parametrize("damage", [truncated, flipped])
 def test_a_damaged_bundle_costs_its_link_and_never_the_sidecar(damage) -> None:
-    """It is refused as a whole, or it is another well-formed bundle, which the engine bears."""
+    """A corrupted message is rejected, or decodes to one that does not crash the engine."""
     refused = borne = 0
     for data in damage(lane_codec.encode(BUNDLE)):
         try:
@@ -77,7 +77,7 @@ def test_a_damaged_bundle_costs_its_link_and_never_the_sidecar(damage) -> None:
 
 
 def test_the_bundle_itself_is_taken() -> None:
-    """Or the test above would prove nothing."""
+    """The intact message is accepted; otherwise the test above would prove nothing."""
     bench = Harness()
     bench.services_up("t")
     bench.table("src>t>k", {"src": "up", "t": "me", "k": "me"})

@@ -1,4 +1,4 @@
-"""Dead letters on real files: durable, bounded, readable after every kind of damage."""
+"""Dead letters on real files are durable, bounded, and readable after any damage."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ async def test_letters_come_back_as_they_were_stored_in_order(tmp_path: Path) ->
 
 @pytest.mark.asyncio
 async def test_a_reason_without_end_hides_no_later_letter(tmp_path: Path) -> None:
-    """An entry above the bound could not be read back, nor anything behind it."""
+    """An overlong reason is truncated, or its entry and all later ones would be unreadable."""
     store = DeadLetterStore(tmp_path)
     endless = replace(letter(1), reason="\0" * 6_000_000)
     await store.append("flights", [endless, letter(2)])
@@ -74,7 +74,7 @@ async def test_a_reason_without_end_hides_no_later_letter(tmp_path: Path) -> Non
 
 @pytest.mark.asyncio
 async def test_a_torn_tail_is_cut_and_later_letters_follow(tmp_path: Path) -> None:
-    """A crash in the middle of an append loses only what was never reported as stored."""
+    """A crash during an append loses only entries that were never reported as stored."""
     store = DeadLetterStore(tmp_path)
     await store.append("flights", [letter(1), letter(2)])
     await store.close()
@@ -91,7 +91,7 @@ async def test_a_torn_tail_is_cut_and_later_letters_follow(tmp_path: Path) -> No
 
 @pytest.mark.asyncio
 async def test_damage_is_named_and_the_next_segment_is_read(tmp_path: Path) -> None:
-    """A flipped byte costs the rest of its segment, says where, and nothing else."""
+    """A flipped bit loses only the rest of its segment, and its location is reported."""
     for number in (1, 2):
         store = DeadLetterStore(tmp_path)
         await store.append("flights", [letter(number)])
@@ -107,7 +107,7 @@ async def test_damage_is_named_and_the_next_segment_is_read(tmp_path: Path) -> N
 
 @pytest.mark.asyncio
 async def test_a_full_store_refuses_and_keeps_what_it_has(tmp_path: Path) -> None:
-    """At the bound nothing is thrown away and nothing is written: the caller keeps the records."""
+    """A full store neither discards nor writes anything, so the caller keeps the records."""
     store = DeadLetterStore(tmp_path)
     limits = DeadLetterLimits(bytes_max=len(encode_entry(letter(1))) + 10)
     await store.append("flights", [letter(1)], limits=limits)
@@ -122,7 +122,7 @@ async def test_a_full_store_refuses_and_keeps_what_it_has(tmp_path: Path) -> Non
 async def test_a_failed_fsync_is_an_error_and_leaves_no_half_entry(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What the disk did not confirm is not stored; the next append stands on clean ground."""
+    """A failed fsync stores nothing, and the next append succeeds."""
     store = DeadLetterStore(tmp_path)
     await store.append("flights", [letter(1)])
     real = os.fsync
@@ -143,7 +143,7 @@ async def test_a_failed_fsync_is_an_error_and_leaves_no_half_entry(
 def test_a_file_has_content_only_when_its_name_will_last(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, module: ModuleType
 ) -> None:
-    """Or a power cut takes it away, and with it what was reported as done."""
+    """The directory is synced before a new file is used, or a power cut could lose the file."""
     log, synced = DeadLetterLog(tmp_path / "flights"), []
 
     def sync(directory: Path) -> None:
@@ -166,12 +166,12 @@ def test_a_file_has_content_only_when_its_name_will_last(
 
 
 def test_folder_names_are_flat() -> None:
-    """A namespaced pipeline has one folder, not a path."""
+    """A namespaced pipeline has one flat directory name."""
     assert folder_name("team/flights") == "team~flights"
 
 
 async def kept(store: DeadLetterStore) -> list[int]:
-    """Numbers of the letters that are there."""
+    """Return the numbers of the stored letters."""
     page, more = await store.read("flights")
     assert more is None
     return [item.number for item in page if isinstance(item, KeptLetter)]
@@ -179,7 +179,7 @@ async def kept(store: DeadLetterStore) -> list[int]:
 
 @pytest.mark.asyncio
 async def test_removed_letters_stay_away_and_free_their_segment(tmp_path: Path) -> None:
-    """Over restarts; numbers are never given twice, not even when nothing is left."""
+    """Removals survive restarts, and numbers are not reused even if the store becomes empty."""
     store = DeadLetterStore(tmp_path)
     await store.append("flights", [letter(number) for number in range(4)])
     await store.remove("flights", [1, 2, 99])
@@ -203,7 +203,7 @@ async def test_removed_letters_stay_away_and_free_their_segment(tmp_path: Path) 
 
 @pytest.mark.asyncio
 async def test_letters_of_many_pipelines_keep_no_file_open(tmp_path: Path) -> None:
-    """Pipelines come and go, and their letters stay for days."""
+    """The store keeps no file open, because letters outlive their pipelines by days."""
     store = DeadLetterStore(tmp_path)
     for number in range(20):
         await store.append(f"brief-{number}", [letter(number)])
@@ -218,7 +218,7 @@ async def test_letters_of_many_pipelines_keep_no_file_open(tmp_path: Path) -> No
 async def test_letters_can_be_dropped_when_the_disk_is_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whole segments go first, because a mark needs space."""
+    """On a full disk whole segments can still be dropped, although a removal mark needs space."""
     store = DeadLetterStore(tmp_path)
     await store.append("flights", [letter(1), letter(2)])
 
@@ -237,7 +237,7 @@ async def test_letters_can_be_dropped_when_the_disk_is_full(
 
 @pytest.mark.asyncio
 async def test_what_was_sent_is_known_after_a_crash(tmp_path: Path) -> None:
-    """Under its replay id; a torn mark is cut, those before it count."""
+    """Replay IDs survive a crash; a torn mark is discarded, and earlier ones are kept."""
     store = DeadLetterStore(tmp_path)
     await store.append("flights", [letter(number) for number in range(3)])
     await store.mark_sent("flights", [0, 1], "again-1")
@@ -262,7 +262,7 @@ async def test_what_was_sent_is_known_after_a_crash(tmp_path: Path) -> None:
 
 @pytest.mark.asyncio
 async def test_letters_are_read_in_pages(tmp_path: Path) -> None:
-    """Bounded by number and by bytes; a page says where the next one begins."""
+    """A page is bounded by count and by bytes, and says where the next one begins."""
     store = DeadLetterStore(tmp_path)
     large = bytes(3 * 1024 * 1024)
     await store.append("flights", [letter(n, large) for n in range(3)])
@@ -283,7 +283,7 @@ async def test_letters_are_read_in_pages(tmp_path: Path) -> None:
     ],
 )
 def test_letters_are_grouped_by_how_they_failed(one: str, other: str, same: bool) -> None:
-    """What a reason says of a single record does not count; the stage does."""
+    """Grouping ignores the record-specific parts of a reason, but not the stage."""
     first, second = (replace(letter(1), reason=reason) for reason in (one, other))
     assert (group_of(first) == group_of(second)) is same
     assert group_of(first) != group_of(replace(first, stage="store"))
@@ -291,7 +291,7 @@ def test_letters_are_grouped_by_how_they_failed(one: str, other: str, same: bool
 
 @pytest.mark.asyncio
 async def test_names_lead_nowhere(tmp_path: Path) -> None:
-    """Neither those that somebody asks for, nor a symlink among the folders."""
+    """Neither a requested name nor a symlink gives access to files outside the store."""
     elsewhere = DeadLetterStore(tmp_path / "elsewhere")
     await elsewhere.append("flights", [letter(1)])
     (tmp_path / "here").mkdir()

@@ -1,4 +1,4 @@
-"""What edges promise, with real sidecars and services: order under trouble, slow branches."""
+"""Edge guarantees with real sidecars and services: order under failures, and slow branches."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ KEYS = 7
 
 
 def keyed_numbers(count: int, pause_s: float = 0.02):
-    """Numbers whose key is their remainder."""
+    """Return a source of numbers, keyed by their remainder."""
 
     @source(name="numbers", bounded=True)
     async def numbers(resume: bytes | None) -> AsyncIterator[tuple[Record, bytes]]:
@@ -34,7 +34,7 @@ def finished(router):
 @pytest.mark.asyncio
 @pytest.mark.parametrize("order", ["key", "partition"])
 async def test_an_order_survives_failures_and_a_killed_sidecar(router, sidecar, order) -> None:
-    """No record is written before an earlier one of its key, and the newest has the last word."""
+    """No record is first written before an earlier one of its key, and the newest is last."""
     written: list[int] = []
     refused: set[int] = set()
 
@@ -90,8 +90,7 @@ async def test_an_order_survives_failures_and_a_killed_sidecar(router, sidecar, 
 async def test_a_stuck_branch_spills_while_the_other_goes_on(
     router, sidecar, tmp_path: Path
 ) -> None:
-    """More than both ends may hold in memory passes; later the stuck one gets all of it, in
-    order."""
+    """The fast branch gets more than fits in memory, and the stuck one later gets all in order."""
     count = 25_000
     fast: list[int] = []
     slow: list[int] = []

@@ -1,4 +1,4 @@
-"""Services that are told to stop while they have work: they end it, and nothing comes twice."""
+"""Services that stop while they have work finish it, and no record is duplicated."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def document(name: str) -> dict[str, object]:
 
 
 class PlainSink:
-    """A sink without our SDK, whose first call waits for a gate."""
+    """A plain gRPC sink whose calls wait for a gate."""
 
     def __init__(self, *, streams: bool) -> None:
         self.written: list[bytes] = []
@@ -73,8 +73,10 @@ class PlainSink:
 async def test_a_plain_service_finishes_behind_its_closed_port(
     router, sidecar, serve, streams
 ) -> None:
-    """gRPC's own stop closes the port first. The call goes on, the service stays registered until
-    it is answered, and the server need not wait for its whole grace period."""
+    """A stopping service stays registered until its call ends, although its port is closed.
+
+    The server does not have to wait for its whole grace period.
+    """
     service = PlainSink(streams=streams)
     port = await serve(["conveyor.service.v1.Sink"], add=service.add)
     async with Server([numbers()]) as one:
@@ -84,7 +86,7 @@ async def test_a_plain_service_finishes_behind_its_closed_port(
         await router.apply(document(f"sink-{port}"))
         await asyncio.wait_for(service.entered.wait(), 10)
         stopping = asyncio.create_task(serve.servers[port].stop(60))
-        await asyncio.sleep(0.5)  # several scans
+        await asyncio.sleep(0.5)  # This covers several scans.
         assert router.sidecars["b"].services
         assert not stopping.done()
         service.gate.set()
@@ -98,7 +100,7 @@ async def test_a_plain_service_finishes_behind_its_closed_port(
 
 @pytest.mark.asyncio
 async def test_a_service_that_never_ends_is_given_up(router, sidecar, serve, caplog) -> None:
-    """It stays registered for the drain time, not for ever."""
+    """A service that never finishes stays registered only until the drain timeout."""
     service = PlainSink(streams=False)
     port = await serve(["conveyor.service.v1.Sink"], add=service.add)
     async with Server([numbers()]) as one:
@@ -116,7 +118,7 @@ async def test_a_service_that_never_ends_is_given_up(router, sidecar, serve, cap
 
 @pytest.mark.asyncio
 async def test_a_sidecar_that_stops_ends_the_calls_of_its_services(router, sidecar) -> None:
-    """It leaves only then, and what no service has begun stays with its sender."""
+    """A sidecar deregisters only after its calls end, and senders keep the unstarted records."""
     written: list[int] = []
     entered, gate = asyncio.Event(), asyncio.Event()
 
@@ -145,7 +147,7 @@ async def test_a_sidecar_that_stops_ends_the_calls_of_its_services(router, sidec
 
 @pytest.mark.asyncio
 async def test_service_and_sidecar_stop_at_once(router, sidecar) -> None:
-    """Ctrl-C reaches both: the call is answered, and nobody waits for records that nobody takes."""
+    """If Ctrl-C reaches both, the open call completes, and neither waits for unstarted records."""
     written: list[int] = []
     entered, gate = asyncio.Event(), asyncio.Event()
 
@@ -175,7 +177,9 @@ async def test_service_and_sidecar_stop_at_once(router, sidecar) -> None:
 
 @pytest.mark.asyncio
 async def test_a_sidecar_does_not_wait_for_ever_for_an_answer(router, sidecar, caplog) -> None:
-    """It says which stage has what, and what becomes of it."""
+    """After the drain timeout, a sidecar logs each stage's open records and what happens to
+    them.
+    """
     entered, gate = asyncio.Event(), asyncio.Event()
 
     @sink(name="silent")

@@ -177,7 +177,7 @@ async def test_an_offer_that_nobody_takes_leaves_no_port() -> None:
         (lambda: identity(READER), lambda: identity(8)),
         (lambda: identity(READER), lambda: None),
     ],
-    ids=["foreign reader", "another reader", "reader in the clear", "another node", "clear node"],
+    ids=["foreign reader", "another reader", "plaintext reader", "another node", "clear node"],
 )
 async def test_with_tls_both_must_be_who_they_are_on_the_call(
     reader: Callable[[], ClusterTls | None], node: Callable[[], ClusterTls | None]

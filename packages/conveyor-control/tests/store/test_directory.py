@@ -29,7 +29,7 @@ async def main(directory, name):
     for number in range(150):
         if await store.create(f"row/{number}", body):
             print(number, flush=True)
-    sys.stdin.read()  # so that whoever is to be killed has not ended
+    sys.stdin.read()  # Stay alive until the test kills this process.
 
 asyncio.run(main(*sys.argv[1:]))
 """

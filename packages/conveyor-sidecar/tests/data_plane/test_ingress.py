@@ -1,4 +1,4 @@
-"""Applications that push: real clients, a real sidecar, and what may go wrong between them."""
+"""Pushing records with real clients and a real sidecar, including failures."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ SPEC = {"spec": {"source": "orders", "sink": "collect"}}
 
 
 class Stream:
-    """An application without the SDK: it says what it is told to."""
+    """A raw push stream without the SDK, scripted by the test."""
 
     def __init__(self, call: Any, client_id: str) -> None:
         self.call = call
@@ -37,11 +37,11 @@ class Stream:
             records=records,
         )
         request.MergeFrom(ingress_pb2.PushRequest(**more))
-        with suppress(grpc.aio.AioRpcError):  # a refusal is heard where answers are read
+        with suppress(grpc.aio.AioRpcError):  # A rejection surfaces when the responses are read.
             await self.call.write(request.SerializeToString())
 
     async def answer(self) -> ingress_pb2.PushResponse:
-        """The next answer to a sequence; credit alone is taken note of."""
+        """Return the next response to a batch, and record any credit before it."""
         while True:
             data = await self.call.read()
             assert isinstance(data, bytes), await self.call.code()
@@ -51,7 +51,7 @@ class Stream:
                 return response
 
     async def refusal(self) -> tuple[grpc.StatusCode, str]:
-        """How the sidecar ends the stream."""
+        """Return the status with which the sidecar ends the stream."""
         with pytest.raises(grpc.aio.AioRpcError) as error:
             while isinstance(data := await self.call.read(), bytes):
                 self.credit = ingress_pb2.PushResponse.FromString(data).credit
@@ -69,7 +69,7 @@ async def stream_to(port: int, client_id: str = "app") -> AsyncIterator[Stream]:
 async def test_a_pushed_record_is_written_when_push_returns(
     router, sidecar, free_port, collected
 ) -> None:
-    """The application is discovered by pushing; the answer comes after the sink's."""
+    """Pushing registers the source, and `push` returns only after the sink has written."""
     async with Server([collected.service]) as server:
         await sidecar("a", server.port, GRPC_PORT=str(free_port))
         await router.apply(SPEC)
@@ -86,7 +86,7 @@ async def test_a_pushed_record_is_written_when_push_returns(
 async def test_a_client_goes_on_after_its_sidecar_was_killed(
     router, sidecar, free_port, collected
 ) -> None:
-    """It repeats what has no answer: everything arrives, what was open perhaps twice."""
+    """The client resends unconfirmed batches, so none is lost but some may be duplicated."""
     collected.gate.clear()
     async with Server([collected.service]) as server:
         running = await sidecar("a", server.port, GRPC_PORT=str(free_port))
@@ -106,7 +106,7 @@ async def test_a_client_goes_on_after_its_sidecar_was_killed(
 async def test_a_repeated_sequence_is_not_processed_again(
     router, sidecar, free_port, collected
 ) -> None:
-    """While it is open its answer goes to the new stream; when it has ended, at once."""
+    """A repeated batch is confirmed on the new stream, without being processed again."""
     collected.gate.clear()
     async with Server([collected.service]) as server:
         await sidecar("a", server.port, GRPC_PORT=str(free_port))
@@ -133,7 +133,7 @@ async def test_a_repeated_sequence_is_not_processed_again(
 async def test_what_cannot_be_taken_is_named_record_by_record(
     router, sidecar, free_port, collected
 ) -> None:
-    """Too large, or no record at all: refused with the reason, and the others are written."""
+    """Oversize and malformed records are rejected individually, and the others are written."""
     large = record_pb2.Record(payload=bytes(5 << 20)).SerializeToString()
     field = b"\x12" + bytes([len(large) & 127 | 128, len(large) >> 7 & 127 | 128])
     field += bytes([len(large) >> 14 & 127 | 128, len(large) >> 21]) + large
@@ -156,7 +156,7 @@ async def test_what_cannot_be_taken_is_named_record_by_record(
 
 @pytest.mark.asyncio
 async def test_a_dead_letter_is_an_end_too(router, sidecar, free_port, tmp_path) -> None:
-    """What a stage gives up is in its catalogue, not with the application any more."""
+    """A dead-lettered record is confirmed to the application with that outcome."""
 
     @sink(name="collect")
     async def collect(value: int) -> None:
@@ -178,7 +178,7 @@ async def test_a_dead_letter_is_an_end_too(router, sidecar, free_port, tmp_path)
 
 @pytest.mark.asyncio
 async def test_a_stuck_sink_stops_the_application(router, sidecar, free_port, collected) -> None:
-    """Credit ends, and who sends without it is refused; when the sink writes, it goes on."""
+    """A stuck sink exhausts the credit, and a client that ignores that is rejected."""
     collected.gate.clear()
     limits = {"CONVEYOR_DATA_PLANE__RETAINED_BYTES_MAX": "1MiB"}
     async with Server([collected.service]) as server:
@@ -193,7 +193,7 @@ async def test_a_stuck_sink_stops_the_application(router, sidecar, free_port, co
                 sent = 0
                 while not refused.done():
                     sent += 1
-                    await greedy.push(sent, *[LARGE] * 30)  # more than a whole window
+                    await greedy.push(sent, *[LARGE] * 30)  # This exceeds a whole window.
                     await asyncio.wait({refused}, timeout=0.5)
                 code, text = await refused
                 assert "without credit" in text
@@ -206,7 +206,7 @@ async def test_a_stuck_sink_stops_the_application(router, sidecar, free_port, co
 
 @pytest.mark.asyncio
 async def test_nobody_reads_the_source(router, sidecar, free_port, monkeypatch, collected) -> None:
-    """The stream ends with what to do; the client's `push` says the same when it gives up."""
+    """Pushing to a source that no pipeline reads fails with an explanation."""
     monkeypatch.setattr(ingress, "RUNNING_WITHIN_S", 0.2)
     async with Server([collected.service]) as server:
         await sidecar("a", server.port, GRPC_PORT=str(free_port))
@@ -227,7 +227,7 @@ async def test_nobody_reads_the_source(router, sidecar, free_port, monkeypatch, 
 async def test_streams_are_bounded_and_must_make_sense(
     router, sidecar, free_port, collected
 ) -> None:
-    """One too many, one without a name, one that goes back: each hears why."""
+    """An excess stream, a missing client ID and a decreasing sequence are each rejected."""
     limits = {"CONVEYOR_DATA_PLANE__CONNECTIONS_MAX": "1"}
     async with Server([collected.service]) as server:
         await sidecar("a", server.port, GRPC_PORT=str(free_port), **limits)
@@ -256,7 +256,7 @@ async def test_streams_are_bounded_and_must_make_sense(
 async def test_a_draining_sidecar_answers_what_it_has(
     router, sidecar, free_port, collected
 ) -> None:
-    """Then it sends the application to the next one."""
+    """A draining sidecar confirms its open batches, and then ends the stream as unavailable."""
     collected.gate.clear()
     async with Server([collected.service]) as server:
         running = await sidecar("a", server.port, GRPC_PORT=str(free_port))
@@ -280,7 +280,7 @@ async def test_a_draining_sidecar_answers_what_it_has(
 async def test_what_comes_while_nobody_takes_it_is_pushed_again(
     router, sidecar, free_port, collected
 ) -> None:
-    """A pipeline that was stopped and begins again gets it; it does not wait here for ever."""
+    """A push to a draining pipeline fails as retryable, and succeeds once it runs again."""
     async with Server([collected.service]) as server:
         await sidecar("a", server.port, GRPC_PORT=str(free_port))
         await router.apply(SPEC)
@@ -306,7 +306,7 @@ async def test_what_comes_while_nobody_takes_it_is_pushed_again(
 async def test_every_pipeline_that_reads_the_source_gets_it(
     router, sidecar, free_port, collected
 ) -> None:
-    """The answer waits for both; a pipeline that is named has it alone."""
+    """A push goes to every pipeline that reads the source, unless the client names one."""
     one, two = collected, type(collected)()
     two.service.name = "other"
     async with Server([one.service, two.service]) as server:
@@ -325,7 +325,7 @@ async def test_every_pipeline_that_reads_the_source_gets_it(
 
 @pytest.mark.asyncio
 async def test_a_push_source_needs_no_address(router, sidecar, free_port, collected) -> None:
-    """The sidecar that finds the process tells it where to push; at its end it may still emit."""
+    """The sidecar tells a push source where to push, and it may still emit while stopping."""
     emitted = asyncio.Event()
 
     @source.push

@@ -1,4 +1,4 @@
-"""Bundles survive the wire, and nothing that is no bundle gets through."""
+"""Lane messages survive a round trip, and malformed ones are rejected."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ FULL = core.LaneMessage(
 
 
 def test_a_full_bundle_survives_the_wire() -> None:
-    """Every part of a bundle comes out as it went in."""
+    """Every field of a lane message survives a round trip."""
     assert lane_codec.decode(lane_codec.encode(FULL)) == FULL
 
 
@@ -91,7 +91,7 @@ def test_dead_letter_reports_survive_the_wire(total) -> None:
 
 
 def test_bundles_joined_are_their_sum() -> None:
-    """What waits in a queue may leave as one message: joined bytes are merged bundles."""
+    """Concatenated messages decode as their merge, so queued ones can be sent together."""
     first = core.LaneMessage(credits=[core.LaneCredit(1, 2, 3)], data=[frame(sequence=1)])
     second = core.LaneMessage(done=[core.Done(1, 2)], data=[frame(sequence=2)])
     joined = lane_codec.decode(lane_codec.encode(first) + lane_codec.encode(second))
@@ -102,7 +102,7 @@ def test_bundles_joined_are_their_sum() -> None:
 
 
 def test_a_sidecar_without_a_table_can_say_not_mine() -> None:
-    """Revision -1, no table yet, is 0 on the wire."""
+    """Revision -1, which means no table yet, is encoded as 0."""
     ack = core.HelloAck("b", "1", [core.LaneAccept(1, core.LaneStatus.NOT_MINE, table_revision=-1)])
     decoded = lane_codec.decode(lane_codec.encode(core.LaneMessage(hello_ack=ack)))
     assert decoded.hello_ack is not None
@@ -160,6 +160,6 @@ def test_a_sidecar_without_a_table_can_say_not_mine() -> None:
     ],
 )
 def test_what_is_no_bundle_is_refused_as_a_whole(data: bytes, reason: str) -> None:
-    """A broken or foreign peer costs its stream, with a sentence."""
+    """An invalid message raises `ProtocolError` with the reason."""
     with pytest.raises(ProtocolError, match=reason):
         lane_codec.decode(data)

@@ -1,4 +1,4 @@
-"""Messages between sidecars are taken apart as protobuf does it, whatever is in them."""
+"""The fast parser for lane messages agrees with protobuf on any input."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ CONTROL = st.none() | st.builds(
 
 
 def outcome(data: bytes):
-    """What comes of a message, taken apart at once and by protobuf alone."""
+    """Return the results of the fast parser and of protobuf for a message."""
     found = []
     for large in (0, len(data) + 1):
         with pytest.MonkeyPatch.context() as patch:
@@ -45,7 +45,7 @@ def outcome(data: bytes):
 
 @given(CONTROL, FRAMES)
 def test_control_and_frames_come_through(control, frames):
-    """The columns of a frame, and what is said beside it."""
+    """Both parsers return the control fields and the frames that were encoded."""
     data = b"".join(lane_message(control, frames))
     quick, by_protobuf = outcome(data)
     assert quick == by_protobuf == (control or frame_pb2.LaneMessage(), frames)
@@ -53,7 +53,7 @@ def test_control_and_frames_come_through(control, frames):
 
 @given(CONTROL, FRAMES, st.data())
 def test_a_damaged_message_is_the_same_to_both(control, frames, data):
-    """Some bytes are others, or missing, or stand twice."""
+    """Both parsers agree on a message with changed, missing or extra bytes."""
     message = bytearray(b"".join(lane_message(control, frames)))
     for _ in range(data.draw(st.integers(1, 3))):
         at = data.draw(st.integers(0, len(message)))
@@ -69,7 +69,7 @@ def test_a_damaged_message_is_the_same_to_both(control, frames, data):
 
 
 def test_a_message_that_is_one_frame_and_nothing_else():
-    """Taken as such where the loops are compiled."""
+    """The compiled parser has a shortcut for a message with exactly one frame."""
     sent = frame(1, 100)
     only = tested.only_frame(b"".join(lane_message(None, [sent])))
     assert only == (sent if native.COMPILED else None)
@@ -79,7 +79,7 @@ def test_a_message_that_is_one_frame_and_nothing_else():
 
 
 def test_a_buffer_is_free_afterwards():
-    """Its connection receives the next message in it."""
+    """Parsed frames do not reference the buffer, which the connection reuses."""
     sent = frame(400, 100)
     data = bytearray(b"".join(lane_message(None, [sent])))
     _, (received,) = tested.split_lane_message(data)

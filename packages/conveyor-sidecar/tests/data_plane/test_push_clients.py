@@ -18,7 +18,7 @@ def outcome(client, sequence) -> tuple[list[int], bool]:
 
 
 def test_indexes_are_those_of_the_request_with_its_rejected_records() -> None:
-    """The pipeline has numbered only the accepted ones."""
+    """Dead-letter indexes refer to the request, although the pipeline skips rejected records."""
     client = PushingClient()
     acknowledge(client, 1, records=3, dead=[0, 2], rejected=[0, 2])
     acknowledge(client, 2, records=3)
@@ -26,7 +26,7 @@ def test_indexes_are_those_of_the_request_with_its_rejected_records() -> None:
 
 
 def test_a_forgotten_or_unknown_outcome_is_never_reported_as_written() -> None:
-    """The memory for outcomes is bounded."""
+    """An outcome that was evicted from the bounded memory is reported as unknown."""
     client, many = PushingClient(), DEAD_LETTERS_REMEMBERED_MAX
     acknowledge(client, 1, records=1, dead=[0])
     acknowledge(client, 2, records=many, dead=range(many))

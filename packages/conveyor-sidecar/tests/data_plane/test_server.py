@@ -1,4 +1,4 @@
-"""Lane streams between two ends in this process, over real gRPC and over streams."""
+"""Lane links between two ends in one process, over gRPC and over the stream transport."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ HELLO = core.LaneMessage(hello=core.Hello("a", "boot", []))
 
 @dataclass
 class Inbox:
-    """Events as they come, with a way to wait for one."""
+    """A collector of events that tests can wait on."""
 
     events: list[Event] = field(default_factory=list)
     news: asyncio.Event = field(default_factory=asyncio.Event)
@@ -46,7 +46,7 @@ class Inbox:
 
 @dataclass
 class Ends:
-    """A data plane, and a remote router that reaches it."""
+    """A data plane, and a `RemoteRouter` that connects to it."""
 
     here: Inbox
     there: Inbox
@@ -60,7 +60,7 @@ class Ends:
 
 @pytest_asyncio.fixture(params=["grpc", "stream"])
 async def ends(request: pytest.FixtureRequest) -> AsyncIterator[Callable[..., Ends]]:
-    """``await ends(streams_max=...)`` starts both ends."""
+    """Yield a function that starts both ends: `await ends(streams_max=...)`."""
     made: list[tuple[RemoteRouter, ClientPool, DataPlane]] = []
 
     async def start(accepting: bool = True, streams_max: int = 8) -> Ends:
@@ -88,7 +88,7 @@ async def ends(request: pytest.FixtureRequest) -> AsyncIterator[Callable[..., En
 
 @pytest.mark.asyncio
 async def test_bundles_go_both_ways_on_one_stream(ends) -> None:
-    """The side that opens is told when it is up; the other learns of the link by its hello."""
+    """The dialer gets `LinkUp`, the peer learns of the link from the hello, and both can send."""
     pair = await ends()
     pair.open()
     await pair.here.until(LinkUp)
@@ -104,7 +104,7 @@ async def test_bundles_go_both_ways_on_one_stream(ends) -> None:
 
 @pytest.mark.asyncio
 async def test_a_link_that_is_let_go_says_what_is_queued_and_then_nothing(ends) -> None:
-    """The last words leave; the other side hears that the link is down, this side nothing."""
+    """Closing a link flushes its queue, and only the peer gets `LinkDown`."""
     pair = await ends()
     pair.open()
     await pair.here.until(LinkUp)
@@ -137,7 +137,7 @@ async def test_a_peer_that_ends_is_down_and_one_that_is_not_there_is_gone(ends) 
 
 @pytest.mark.asyncio
 async def test_a_sidecar_without_an_engine_accepts_no_lanes_yet(ends) -> None:
-    """Before the first registration a peer is told to come again."""
+    """Before its first registration, a sidecar rejects links with a retryable error."""
     pair = await ends(accepting=False)
     pair.open()
     down = await pair.here.until(LinkDown)
@@ -147,7 +147,7 @@ async def test_a_sidecar_without_an_engine_accepts_no_lanes_yet(ends) -> None:
 
 @pytest.mark.asyncio
 async def test_streams_beyond_the_bound_are_refused(ends) -> None:
-    """One stream too many costs itself; the others go on."""
+    """A stream beyond the limit is rejected without affecting the others."""
     pair = await ends(streams_max=1)
     pair.open("one")
     await pair.here.until(LinkUp)
@@ -163,7 +163,7 @@ async def test_streams_beyond_the_bound_are_refused(ends) -> None:
 
 @pytest.mark.asyncio
 async def test_what_is_no_bundle_ends_the_stream(ends) -> None:
-    """A foreign or broken peer is refused with a sentence, and the engine hears of a lost link."""
+    """A malformed message ends the stream with an error, and the engine gets `LinkDown`."""
     pair = await ends()
     async with grpc.aio.insecure_channel(f"127.0.0.1:{pair.port}") as channel:
         call = channel.stream_stream(LANES_METHOD)()
@@ -177,7 +177,7 @@ async def test_what_is_no_bundle_ends_the_stream(ends) -> None:
 @pytest.mark.asyncio
 @pytest.mark.parametrize("first", [True, False])
 async def test_the_bound_holds_for_both_carriers_together(first) -> None:
-    """Whichever carrier the first link has, there is no room for a second one over the other."""
+    """The limit on links is shared by both transports."""
     inbox, news = Inbox(), Inbox()
     plane = DataPlane(inbox.post, "127.0.0.1:0", streams_max=1, streams=StreamLimits())
     port = await plane.start()
@@ -203,7 +203,7 @@ async def test_the_bound_holds_for_both_carriers_together(first) -> None:
 
 @pytest.mark.asyncio
 async def test_a_port_that_cannot_be_reached_leaves_the_lanes_on_grpc(caplog) -> None:
-    """As behind a firewall that lets GRPC_PORT through alone: slower, and said aloud."""
+    """If the stream port is unreachable, as behind a firewall, lanes use gRPC and log it once."""
     inbox, news = Inbox(), Inbox()
     plane = DataPlane(inbox.post, "127.0.0.1:0", streams=StreamLimits())
     port = await plane.start()
@@ -251,7 +251,7 @@ async def test_a_link_ends_with_a_word_if_its_peer_is_forgotten_while_it_opens()
 
 @pytest.mark.asyncio
 async def test_a_link_returns_to_the_stream_when_that_works_again(caplog) -> None:
-    """Tried later and later; then the link ends, and the next one is on the stream."""
+    """The stream transport is retried with backoff, and links switch back when it works."""
     inbox, news = Inbox(), Inbox()
     plane = DataPlane(inbox.post, "127.0.0.1:0", streams=StreamLimits())
     port = await plane.start()

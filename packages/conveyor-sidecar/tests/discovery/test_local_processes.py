@@ -1,4 +1,4 @@
-"""What is remembered of the processes beside a sidecar, with real servers on real ports."""
+"""Tracking the processes next to a sidecar, with real servers on real ports."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def work(value: int) -> None:
 
 @pytest.mark.asyncio
 async def test_a_process_that_was_restarted_is_found_soon() -> None:
-    """However long the scan interval is, a process that has gone is polled for each second."""
+    """A process that disappeared is polled every second, whatever the scan interval."""
     told: asyncio.Queue[tuple[FoundProcess, ...]] = asyncio.Queue()
     once = asyncio.Event()
 
@@ -53,7 +53,7 @@ async def test_a_process_that_was_restarted_is_found_soon() -> None:
 
 @pytest.mark.asyncio
 async def test_a_process_that_answers_calls_stays_though_no_scan_finds_it() -> None:
-    """Its event loop may be held up by what it does; it is given up when its answers end."""
+    """A process that fails scans, as with a blocked event loop, stays while it answers calls."""
     told: asyncio.Queue[tuple[FoundProcess, ...]] = asyncio.Queue()
     answers = itertools.count()
     answering = True

@@ -1,4 +1,4 @@
-"""Discovery against real listeners: ours, foreign ones, silent ones, and ones that come and go."""
+"""Discovery against real listeners: services, other servers, silent and restarting ones."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ async def test_a_service_is_found_with_what_describe_says(serve) -> None:
 
 @pytest.mark.asyncio
 async def test_a_source_is_found_whatever_room_its_partitions_take(serve) -> None:
-    """As many as there may be, with names as long as they may be."""
+    """A source with the maximum number and length of partition names is discovered."""
     wide = info_pb2.ServiceDescription(
         name="wide",
         kind=info_pb2.KIND_SOURCE,
@@ -63,7 +63,7 @@ async def test_a_source_is_found_whatever_room_its_partitions_take(serve) -> Non
 
 @pytest.mark.asyncio
 async def test_a_service_without_service_info_is_reported_with_what_reflection_lists(serve) -> None:
-    """A manifest can bind a foreign service by the names that it lists."""
+    """A service without `ServiceInfo` is reported by reflection, so a manifest can bind it."""
     port = await serve([TRANSFORM, "acme.Enricher"])
     (found,) = await scanner_of(port).scan()
     assert (found.described, found.kinds) == (False, ("transform",))
@@ -72,7 +72,7 @@ async def test_a_service_without_service_info_is_reported_with_what_reflection_l
 
 @pytest.mark.asyncio
 async def test_service_info_that_is_listed_but_not_implemented_counts_as_absent(serve) -> None:
-    """A reflection server that lists more than is there does not hide the service."""
+    """A service is still found if it lists `ServiceInfo` without implementing it."""
     port = await serve([INFO, TRANSFORM])
     (found,) = await scanner_of(port).scan()
     assert (found.described, found.kinds) == (False, ("transform",))
@@ -80,7 +80,7 @@ async def test_service_info_that_is_listed_but_not_implemented_counts_as_absent(
 
 @pytest.mark.asyncio
 async def test_what_is_not_ours_is_ignored_and_said_once(serve, caplog) -> None:
-    """A router, a gRPC server without reflection: ignored, with one line each."""
+    """A router and a gRPC server without reflection are ignored, and logged once each."""
     caplog.set_level(logging.INFO)
     router = await serve(["conveyor.control.v1.RegistryService"])
     silent = await serve(None)
@@ -93,7 +93,7 @@ async def test_what_is_not_ours_is_ignored_and_said_once(serve, caplog) -> None:
 
 @pytest.mark.asyncio
 async def test_listeners_that_speak_no_grpc_or_nothing_cost_one_deadline(caplog) -> None:
-    """A hanging listener and an HTTP/1 server never hold up the round."""
+    """A hanging listener or an HTTP/1 server delays a scan by at most one deadline."""
 
     async def hang(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await drain(reader, writer)
@@ -116,14 +116,14 @@ async def test_listeners_that_speak_no_grpc_or_nothing_cost_one_deadline(caplog)
             port = server.sockets[0].getsockname()[1]
             scanner = scanner_of(port, probe_deadline_ms=200, unresponsive_after_ms=300)
             assert await scanner.scan() == ()
-            for _ in range(2):  # the connect and the question
+            for _ in range(2):  # One connection checks the port, and one carries the probe.
                 await ended.acquire()
             await scanner.close()
 
 
 @pytest.mark.asyncio
 async def test_a_service_may_start_later_stop_and_come_back_as_another(serve, free_port) -> None:
-    """Each round is the whole truth of that moment."""
+    """Each scan reports exactly the services that exist at that moment."""
     scanner = scanner_of(free_port)
     assert await scanner.scan() == ()
     await serve([INFO, TRANSFORM], [description("one")], port=free_port)
@@ -136,7 +136,7 @@ async def test_a_service_may_start_later_stop_and_come_back_as_another(serve, fr
 
 @pytest.mark.asyncio
 async def test_a_sidecar_without_free_files_believes_no_service_gone(serve, caplog) -> None:
-    """The shortage is its own; the routers would take all work away from healthy services."""
+    """A sidecar out of file descriptors keeps its services, or they would lose all their work."""
     port = await serve([INFO, TRANSFORM], [description()])
     scanner = scanner_of(port)
     before = await scanner.scan()
@@ -152,7 +152,7 @@ async def test_a_sidecar_without_free_files_believes_no_service_gone(serve, capl
 
 @pytest.mark.asyncio
 async def test_a_socket_whose_name_is_no_text_is_passed_over(free_port: int) -> None:
-    """Anybody may leave one in a shared folder."""
+    """A socket whose name is not valid UTF-8, as a shared directory may contain, is skipped."""
     with tempfile.TemporaryDirectory(dir="/tmp") as folder, socket.socket(socket.AF_UNIX) as odd:
         odd.bind(os.fsencode(folder) + b"/\xff.sock")
         odd.listen()
@@ -168,7 +168,7 @@ async def test_own_ports_are_skipped(serve) -> None:
 
 @pytest.mark.asyncio
 async def test_a_service_that_fails_probes_is_kept_for_some_rounds(serve) -> None:
-    """Only the third error in a row withdraws it."""
+    """A service is withdrawn only after three consecutive probe errors."""
     port = await serve(None)
     process = FoundProcess(f"127.0.0.1:{port}", (TRANSFORM,))
     answers: list[FoundProcess | ProbeError] = [process, *(ProbeError("reset") for _ in range(3))]
@@ -184,7 +184,7 @@ async def test_a_service_that_fails_probes_is_kept_for_some_rounds(serve) -> Non
 
 
 class SlowProcess:
-    """Responds to probes only while `running` is set, on a clock that the test advances."""
+    """A process that responds to probes only while `running` is set, on a manual clock."""
 
     def __init__(self, port: int) -> None:
         self.found = FoundProcess(f"127.0.0.1:{port}", (TRANSFORM,))
@@ -210,7 +210,7 @@ class SlowProcess:
 
 @pytest.mark.asyncio
 async def test_a_slow_service_is_discovered_and_stays_until_it_is_frozen(serve, caplog) -> None:
-    """It misses the deadline of every round."""
+    """A service that misses every probe deadline stays, until it is silent for 30 seconds."""
     slow = SlowProcess(await serve(None))
     for _ in range(3):
         await slow.respond_once()
@@ -229,7 +229,7 @@ async def test_a_slow_service_is_discovered_and_stays_until_it_is_frozen(serve, 
 
 @pytest.mark.asyncio
 async def test_a_pause_of_the_sidecar_withdraws_no_service(serve) -> None:
-    """The hour passes while a probe is pending."""
+    """A service is not withdrawn because the sidecar was frozen during a probe."""
     slow = SlowProcess(await serve(None))
     await slow.respond_once()
     await slow.scanner.scan()
@@ -240,7 +240,7 @@ async def test_a_pause_of_the_sidecar_withdraws_no_service(serve) -> None:
 
 @pytest.mark.asyncio
 async def test_a_service_at_its_concurrency_limit_stays_until_its_port_closes(serve) -> None:
-    """RESOURCE_EXHAUSTED means busy, not broken."""
+    """`RESOURCE_EXHAUSTED` from a probe means busy, not broken."""
     responses = [info_pb2.DescribeResponse(services=[description()]).SerializeToString()]
 
     async def describe(request: bytes, context: grpc.aio.ServicerContext) -> bytes:
@@ -281,7 +281,7 @@ async def test_a_service_at_its_concurrency_limit_stays_until_its_port_closes(se
     ],
 )
 async def test_a_description_that_makes_no_sense_is_refused(serve, caplog, answer, reason) -> None:
-    """Nonsense from a service never reaches the router."""
+    """An invalid description is logged, and never reaches the routers."""
     caplog.set_level(logging.INFO)
     port = await serve([INFO], [answer])
     assert await scanner_of(port).scan() == ()
@@ -290,7 +290,7 @@ async def test_a_description_that_makes_no_sense_is_refused(serve, caplog, answe
 
 @pytest.mark.asyncio
 async def test_describe_that_answers_garbage_is_refused(serve, caplog) -> None:
-    """Bytes that are no DescribeResponse are named as such."""
+    """A malformed `DescribeResponse` is logged as invalid."""
     caplog.set_level(logging.INFO)
 
     async def garbage(request: bytes, context: grpc.aio.ServicerContext) -> bytes:
@@ -308,7 +308,7 @@ async def test_describe_that_answers_garbage_is_refused(serve, caplog) -> None:
 
 
 def test_an_impossible_range_is_refused() -> None:
-    """The scan is bounded to 1,024 ports in the right order."""
+    """The port range must be ascending and have at most 1,024 ports."""
     with pytest.raises(ValueError, match="DISCOVERY_START_PORT"):
         PortScanner(5, 4)
     with pytest.raises(ValueError, match="1024 ports"):

@@ -1,8 +1,8 @@
-"""Servers of the same few methods, each in a process of its own: ``servers.py aio|sync [PORT]``.
+"""Test servers, each run as its own process: `servers.py aio|sync [PORT]`.
 
-They print their port. `Echo` gives back what it gets; `Fail` ends with the status that its first
-message names; `Flood` sends as many messages of a size as it is asked for, and prints each one;
-`Idle` reads when its name says so: never.
+A server prints its port. `Echo` returns its input. `Fail` ends with the status that its first
+message names. `Flood` sends the requested number and size of messages, and prints each number.
+`Idle` echoes one message and then stops reading.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def failure(request: bytes) -> tuple[grpc.StatusCode, str]:
 
 
 class Aio:
-    """Handlers of grpc.aio."""
+    """Handlers for `grpc.aio`."""
 
     async def echo(self, requests: AsyncIterator[bytes], _: object) -> AsyncIterator[bytes]:
         async for request in requests:
@@ -56,7 +56,7 @@ class Aio:
 
 
 class Sync:
-    """The same with threads."""
+    """Handlers for the threaded server."""
 
     def echo(self, requests: Iterator[bytes], _: object) -> Iterator[bytes]:
         yield from requests

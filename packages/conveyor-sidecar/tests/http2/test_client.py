@@ -1,4 +1,4 @@
-"""The client against servers that others have written, compared with `grpc.aio`."""
+"""The HTTP/2 client against third-party servers, compared with `grpc.aio`."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ Started = tuple[Process, str]
 
 
 def command(kind: str) -> list[str]:
-    """How a kind of server is started; skips the test where it cannot be."""
+    """Return the command that starts a server, or skip the test if it is not installed."""
     if kind == "node":
         return node()
     if kind == "go":
@@ -54,7 +54,7 @@ def command(kind: str) -> list[str]:
 
 
 def node() -> list[str]:
-    """With what `npm install` puts into examples/node."""
+    """Return the Node.js command, which needs `npm install` in examples/node."""
     if shutil.which("node") is None:
         pytest.skip("node is not installed")
     found = subprocess.run(
@@ -67,7 +67,10 @@ def node() -> list[str]:
 
 @functools.cache
 def go() -> str:
-    """With Debian's golang-go and golang-google-grpc-dev; returns the program that it builds."""
+    """Build the Go server and return its path.
+
+    It needs Debian's golang-go and golang-google-grpc-dev.
+    """
     if shutil.which("go") is None:
         pytest.skip("go is not installed")
     program = str(Path(tempfile.mkdtemp()) / "servers")
@@ -87,7 +90,10 @@ def go() -> str:
 
 
 def java() -> list[str]:
-    """With Debian's default-jdk-headless, libgrpc-java, libnetty-java and libperfmark-java."""
+    """Return the Java command.
+
+    It needs Debian's default-jdk-headless, libgrpc-java, libnetty-java and libperfmark-java.
+    """
     if shutil.which("java") is None or not (JARS / "grpc-netty.jar").exists():
         pytest.skip("Java or its gRPC is not installed")
     names = ("grpc-[acn]*", "guava", "error_prone_annotations", "perfmark*", "netty-[bchrt]*")
@@ -121,7 +127,7 @@ async def connected(endpoint: str) -> AsyncIterator[Http2Client]:
 
 @pytest.fixture(autouse=True)
 def patience(monkeypatch) -> None:
-    """A Java server that has just started takes seconds for its first connection."""
+    """Extend the greeting timeout, because a new Java server takes seconds to accept."""
     monkeypatch.setattr(client_module, "GREETING_S", 20.0)
 
 
@@ -140,7 +146,7 @@ async def rest(call: Http2Call) -> list[bytes]:
 
 
 async def echoed(client: Http2Client, messages: list[bytes]) -> None:
-    """Send and read at the same time, then close this half and see the other one end."""
+    """Write and read concurrently, half-close, and check that all messages are echoed."""
     call = client.call("/T/Echo")
 
     async def write() -> None:
@@ -166,7 +172,7 @@ async def test_messages_of_every_size_on_many_streams(kind) -> None:
 @pytest.mark.processes
 @pytest.mark.asyncio
 async def test_messages_are_handed_on_as_they_arrive(aio) -> None:
-    """All of them in order, however many come at a time, until somebody does not want one."""
+    """`read_all` delivers every message in order, until its callback raises."""
     messages = [str(number).encode() for number in range(1_000)]
     async with connected(aio[1]) as client:
         call, taken = client.call("/T/Echo"), []
@@ -192,7 +198,7 @@ async def test_messages_are_handed_on_as_they_arrive(aio) -> None:
 @pytest.mark.processes
 @pytest.mark.asyncio
 async def test_nothing_is_sent_on_a_call_whose_end_came_with_its_last_message(aio) -> None:
-    """Whoever gets the message in its turn is told so, before the call hears of its end."""
+    """A callback sees the call as unwritable if the end arrived with the last message."""
     async with connected(aio[1]) as client:
         call, writable = client.call("/T/Fail"), []
 
@@ -204,7 +210,7 @@ async def test_nothing_is_sent_on_a_call_whose_end_came_with_its_last_message(ai
         reading = asyncio.create_task(call.read_all(answer))
         await asyncio.sleep(0)
         call.send(b"UNAVAILABLE gone")
-        time.sleep(0.2)  # so that message and end are there at once
+        time.sleep(0.2)  # Let the message and the end arrive together.
         with pytest.raises(grpc.aio.AioRpcError, match="gone"):
             await reading
         assert writable == [False]
@@ -222,7 +228,7 @@ async def test_a_unix_socket(tmp_path) -> None:
 @pytest.mark.asyncio
 @pytest.mark.parametrize("kind", KINDS)
 async def test_every_status_is_what_grpc_makes_of_it(kind) -> None:
-    """Code, text and metadata; what was sent before comes first."""
+    """Code, details and trailers match `grpc.aio`, and earlier messages are delivered first."""
     async with AsyncExitStack() as stack:
         _, endpoint = await stack.enter_async_context(started(kind))
         client = await stack.enter_async_context(connected(endpoint))
@@ -261,7 +267,7 @@ async def test_a_slow_reader_stops_the_server(aio) -> None:
         call = client.call("/T/Flood")
         await call.write(b"60 1000000")
         sent = 0
-        while True:  # until the server says nothing for a while
+        while True:  # Read until the server stalls.
             try:
                 await asyncio.wait_for(process.stdout.readline(), 1)
             except TimeoutError:
@@ -284,7 +290,8 @@ async def test_a_server_that_does_not_read_stops_the_writer(aio) -> None:
             async with asyncio.timeout(1):
                 for _ in range(60):
                     await call.write(bytes(1_000_000))
-        with pytest.raises(asyncio.CancelledError):  # as with grpc.aio: half a message was sent
+        # As in grpc.aio, a partial write cancels the call.
+        with pytest.raises(asyncio.CancelledError):
             await call.read()
         await echoed(client, [b"others go on"])
 
@@ -310,7 +317,7 @@ async def test_a_server_that_is_killed_fails_all_calls(aio) -> None:
 @pytest.mark.processes
 @pytest.mark.asyncio
 async def test_a_server_that_hangs_is_noticed(aio, monkeypatch) -> None:
-    """Its kernel keeps the connection. One that has nothing to say is asked, and answers."""
+    """Pings detect a frozen server whose connection stays open, but spare an idle one."""
     monkeypatch.setattr(client_module, "ANSWER_S", 0.5)
     process, endpoint = aio
     client = await Http2Client.connect(
@@ -331,7 +338,7 @@ async def test_a_server_that_hangs_is_noticed(aio, monkeypatch) -> None:
 @pytest.mark.processes
 @pytest.mark.asyncio
 async def test_keep_alive_pings_of_a_server_are_answered(aio) -> None:
-    """It pings ten times a second, and gives up after two without an answer."""
+    """The client answers a server that pings ten times a second with a 2 s timeout."""
     _, endpoint = aio
     async with connected(endpoint) as client:
         call = client.call("/T/Echo")
@@ -369,7 +376,7 @@ async def test_a_cancelled_call_ends_at_both_sides(serve) -> None:
 
 @pytest.mark.asyncio
 async def test_a_server_that_leaves_lets_calls_end(serve) -> None:
-    """GOAWAY in the middle of a call: it goes on, and the connection ends with it."""
+    """After GOAWAY a call in progress continues, and the connection closes when it ends."""
 
     async def echo(_: object, context: grpc.aio.ServicerContext) -> None:
         while isinstance(message := await context.read(), bytes):
@@ -410,7 +417,7 @@ async def test_who_says_nothing_is_not_waited_for(monkeypatch) -> None:
 
 @pytest.mark.asyncio
 async def test_a_name_is_left_to_grpc() -> None:
-    """Only an address says by itself that it is on this host."""
+    """Host names are left to gRPC, because only an IP address is known to be local."""
     async with listening(b"") as endpoint:
         with pytest.raises(NotUsableError, match="is a host name"):
             await Http2Client.connect(
@@ -425,7 +432,7 @@ def add_method(server: grpc.aio.Server, method: Callable[..., Awaitable[None]]) 
 
 @asynccontextmanager
 async def listening(said: bytes | None) -> AsyncIterator[str]:
-    """Somebody who says this to everybody, and hangs up; None: who says nothing."""
+    """Serve a listener that sends `said` and closes, or stays silent if it is None."""
     over = asyncio.Event()
 
     async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

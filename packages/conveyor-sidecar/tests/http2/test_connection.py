@@ -1,4 +1,4 @@
-"""The machine against a server in a few lines: whatever is cut wherever, the same comes out."""
+"""The connection state machine against a minimal server, with input split anywhere."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ GREETING = frames.settings({})
 
 
 class Server:
-    """Writes what a server says, and reads what it is told."""
+    """A minimal server that encodes responses and decodes the client's frames."""
 
     def __init__(self) -> None:
         self.encoder = hpack.Encoder()
@@ -55,7 +55,7 @@ def prefixed(message: bytes) -> bytes:
 
 
 def feed(connection: Connection, data: bytes, cuts: Iterable[int] = ()) -> list[machine.Event]:
-    """Give bytes to the machine as a socket would: first as many at a time as `cuts` say."""
+    """Feed bytes to the connection as a socket would, first in chunks of the sizes in `cuts`."""
     events: list[machine.Event] = []
     sizes = iter(cuts)
     left = memoryview(data)
@@ -88,7 +88,7 @@ sizes = st.one_of(st.integers(0, 20), st.integers(16_370, 16_390), st.integers(6
     cuts=st.lists(st.integers(1, 200_000), max_size=60),
 )
 def test_messages_come_whole_however_they_are_cut(messages, frame_bytes, padding, cuts) -> None:
-    """Into frames by the server, padded or not, streams in turns; and by the network."""
+    """Messages survive any framing, padding, interleaving and network segmentation."""
     connection, server = opened(calls=3)
     expected: dict[int, list[bytes]] = {1: [], 3: [], 5: []}
     streams = defaultdict(bytes)
@@ -141,7 +141,7 @@ def test_messages_come_whole_however_they_are_cut(messages, frame_bytes, padding
     greeted=st.booleans(),
 )
 def test_nonsense_ends_a_connection_and_nothing_else(pieces, greeted) -> None:
-    """Each stream ends once, no exception gets out, and after a failure nothing is heard."""
+    """Garbage raises nothing, ends each stream once, and makes later input ignored."""
     connection = Connection("test", message_bytes_max=MESSAGE_BYTES_MAX)
     if greeted:
         feed(connection, GREETING)
@@ -166,7 +166,7 @@ def test_nonsense_ends_a_connection_and_nothing_else(pieces, greeted) -> None:
 def test_a_server_gets_no_more_than_it_allows(
     messages, frame_bytes_max, first_window, more
 ) -> None:
-    """Frames and windows of its size, those of the connection, too; and all messages in the end."""
+    """The client respects the frame size and all windows, and still delivers every message."""
     connection, server = opened(calls=2)
     values = {Setting.MAX_FRAME_SIZE: frame_bytes_max, Setting.INITIAL_WINDOW_SIZE: first_window}
     feed(connection, frames.settings(values))
@@ -211,7 +211,7 @@ def test_a_server_gets_no_more_than_it_allows(
 
 
 def test_a_slow_reader_stops_its_own_stream() -> None:
-    """Its window opens when it reads; that of the connection at once, for the others."""
+    """A stream's window reopens only when it is read, without blocking other streams."""
     connection, server = opened(calls=2)
     message = bytes(200_000)
     feed(connection, server.begin(1))
@@ -229,7 +229,7 @@ def test_a_slow_reader_stops_its_own_stream() -> None:
 
 
 def test_empty_messages_fill_the_window_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise a service could make the sidecar queue any number of them."""
+    """Empty messages count against the window, or a service could queue any number of them."""
     monkeypatch.setattr(machine, "WINDOW_BYTES", 1_000)
     connection, server = opened()
     feed(connection, server.begin(1))

@@ -1,4 +1,4 @@
-"""The bugs planted into the delivery engine: all can be planted, and a few are hunted here."""
+"""Every mutant of the delivery engine applies, and a few are checked to be caught."""
 
 from pathlib import Path
 
@@ -9,7 +9,7 @@ import conveyor_sidecar
 
 TESTS = Path(__file__).parents[1]
 BUGS = read_bugs(package=Path(conveyor_sidecar.__file__).parent)
-# How many seeds each needs at most; the measured ones are a fraction of it.
+# The maximum number of seeds for each mutant; the measured numbers are much lower.
 QUICK = {
     "a frame is acknowledged on receipt": 20,
     "records are deduplicated by the highest offset": 30,
@@ -20,7 +20,7 @@ QUICK = {
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
 def test_every_patch_matches_exactly_once(bug: PlantedBug) -> None:
-    """In the package as it is, and the tests that are to find it are there."""
+    """Every mutant applies to the current source, and the tests that it names exist."""
     assert bug.new in patch(bug)
     for path in bug.tests:
         assert (TESTS / path).exists()
@@ -29,7 +29,7 @@ def test_every_patch_matches_exactly_once(bug: PlantedBug) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("name", QUICK)
 def test_the_simulator_finds_the_planted_bug(name: str) -> None:
-    """`nox -s mutants -- dataplane` hunts all of them."""
+    """The simulator catches sample mutants; `nox -s mutants -- dataplane` runs all of them."""
     (bug,) = select(BUGS, [name])
     find = hunt(bug, seeds=QUICK[name], tests=TESTS)
     assert find is not None

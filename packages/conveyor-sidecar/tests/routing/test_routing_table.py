@@ -1,4 +1,4 @@
-"""A table of the routers becomes routes: whole, frozen, and with compiled conditions."""
+"""Translating the routers' table into immutable routes with compiled conditions."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def table() -> table_pb2.SidecarTable:
 
 
 def test_a_pipeline_is_translated_whole() -> None:
-    """Stages, policies, instances, partitions, local services and limits."""
+    """Stages, policies, instances, partitions, local services and limits are all translated."""
     routes = translate(table())
     found = routes.table.pipelines["default/p"]
     assert (routes.table.revision, found.version) == (12, 3)
@@ -114,7 +114,7 @@ def test_a_pipeline_is_translated_whole() -> None:
 
 
 def test_conditions_and_key_hashes_open_records() -> None:
-    """A condition answers with the places it takes; keys hash as the SDK hashes them."""
+    """A condition returns the indexes of matching records, and keys hash as in the SDK."""
     routes = translate(table())
     (edge,) = [e for e in routes.table.pipelines["default/p"].edges if e.consumer == "work"]
     fields = [
@@ -136,7 +136,7 @@ def test_conditions_and_key_hashes_open_records() -> None:
 
 
 def test_a_pipeline_that_cannot_be_read_is_left_out_and_the_others_run(caplog) -> None:
-    """A manifest of a newer release costs its own pipeline; what does not run has no routes."""
+    """An unreadable manifest affects only its own pipeline, and a pending one has no routes."""
     good = entry(DOCUMENT)
     bad = table_pb2.TablePipeline(pipeline="default/new", manifest=b"{}", phase="Running")
     waiting = entry(DOCUMENT, pipeline="default/waiting", phase="Pending")
@@ -149,7 +149,7 @@ def test_a_pipeline_that_cannot_be_read_is_left_out_and_the_others_run(caplog) -
 
 
 def test_what_did_not_change_is_not_translated_again() -> None:
-    """The next table takes over the pipelines that are in it as they were."""
+    """Unchanged pipelines are reused from the previous translation."""
     both = table()
     both.pipelines.append(entry(pipeline(source="a", sink="b"), pipeline="default/other"))
     before = translate(both)
@@ -164,7 +164,7 @@ def test_what_did_not_change_is_not_translated_again() -> None:
 
 
 def test_a_swap_is_one_step() -> None:
-    """The old routes stay whole for whoever still holds them."""
+    """A swap is atomic, and leaves the old routes intact for their holders."""
     holder = RoutingTable()
     before = holder.routes
     new = translate(table())
@@ -176,7 +176,7 @@ def test_a_swap_is_one_step() -> None:
 
 
 def test_an_endpoint_that_only_a_document_names_is_called_too() -> None:
-    """No service is registered there; the instance and its service still know each other."""
+    """An instance with a static endpoint gets a local service, although none is registered."""
     message = table()
     instance = message.pipelines[0].instances[0]
     instance.service_id = ""
@@ -187,7 +187,7 @@ def test_an_endpoint_that_only_a_document_names_is_called_too() -> None:
 
 
 def test_the_planner_knows_when_what_is_under_way_goes_on() -> None:
-    """`conveyor plan` says of a new version what sidecars make of it."""
+    """`conveyor plan` and the sidecar agree on which changes keep the records in flight."""
     stages = [
         {"id": "in", "source": "a"},
         {"id": "mid", "transform": "b"},

@@ -1,4 +1,4 @@
-"""Which client takes a stream; every server here is the test's own."""
+"""Which client is used for a stream. The tests start all their servers themselves."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ async def test_the_switch_leaves_all_streams_to_grpc(serve) -> None:
 
 @pytest.mark.asyncio
 async def test_what_the_client_does_not_understand_goes_over_grpc(serve, monkeypatch) -> None:
-    """The server is asked once; later streams do not try again."""
+    """An unsupported server falls back to gRPC, and is not tried again for later streams."""
     tried = 0
 
     async def connect(endpoint: str, **_: object) -> Http2Client:
@@ -89,7 +89,7 @@ async def test_more_streams_than_a_connection_may_have_go_over_grpc(serve) -> No
 
 @pytest.mark.asyncio
 async def test_a_channel_that_was_closed_unused_is_connected_again(serve) -> None:
-    """Some servers do that while the streams go on; if the server has gone it is another matter."""
+    """A channel that the server closed as idle is reconnected, unless the server is gone."""
     options = [("grpc.max_connection_idle_ms", 300)]
     port = await serve(None, add=add_echo, options=options)
     endpoint = f"127.0.0.1:{port}"

@@ -1,4 +1,4 @@
-"""Offers of other processes, taken up or not."""
+"""Accepting or declining the stream offers of other processes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from conveyor_sidecar.routing.stream_dialer import StreamDialer
 @pytest.mark.asyncio
 @pytest.mark.parametrize("place", ["tcp:99999", "tcp:-1", "tcp:", "unix:", "unix:/a\0b", "unix:@é"])
 async def test_an_offer_that_makes_no_sense_costs_only_the_stream(place: str) -> None:
-    """Whoever says it is used over gRPC; an exception would leave its service down for ever."""
+    """A malformed offer falls back to gRPC; an exception would leave the service down forever."""
 
     async def ask(channel: grpc.aio.Channel) -> Iterable[str]:
         return [f"stream {place} ticket"]

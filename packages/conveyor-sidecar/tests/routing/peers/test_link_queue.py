@@ -1,4 +1,4 @@
-"""The queue: joins what waits, keeps apart what must be, and has a bound."""
+"""A link's send queue is bounded, and merges messages unless they must be sent alone."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from conveyor_sidecar.routing.peers.link_queue import BUNDLE_BYTES_TARGET, LinkQ
 
 @pytest.mark.asyncio
 async def test_what_waited_leaves_as_one_message_up_to_the_target() -> None:
-    """Joined bytes are merged messages; one bundle stays near the target."""
+    """Queued messages are concatenated up to about the target size."""
     queue = LinkQueue()
     for part in (b"a", b"b", b"c" * BUNDLE_BYTES_TARGET, b"d"):
         assert queue.put(part)
@@ -22,7 +22,7 @@ async def test_what_waited_leaves_as_one_message_up_to_the_target() -> None:
 
 @pytest.mark.asyncio
 async def test_a_message_that_stands_alone_is_not_joined() -> None:
-    """Neither with what was before it nor with what comes after."""
+    """A message marked `alone` is merged with neither its predecessor nor its successor."""
     queue = LinkQueue()
     queue.put(b"a")
     queue.put(b"hello", alone=True)
@@ -33,7 +33,7 @@ async def test_a_message_that_stands_alone_is_not_joined() -> None:
 
 @pytest.mark.asyncio
 async def test_the_bound_is_bytes() -> None:
-    """Beyond it nothing is queued; there is room again once something has left."""
+    """A full queue rejects messages until bytes are taken from it."""
     queue = LinkQueue(bytes_max=3)
     assert queue.put(b"aa")
     assert not queue.put(b"bb")
@@ -43,7 +43,7 @@ async def test_the_bound_is_bytes() -> None:
 
 @pytest.mark.asyncio
 async def test_closing_hands_out_the_rest_and_ends() -> None:
-    """A waiting reader is woken; nothing more is taken."""
+    """A closed queue wakes its reader, delivers the rest, and accepts nothing more."""
     queue = LinkQueue()
     waiting = asyncio.create_task(queue.take())
     await asyncio.sleep(0)

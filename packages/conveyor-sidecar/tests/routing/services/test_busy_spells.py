@@ -1,4 +1,4 @@
-"""A service that is busy for everything, and for long, is named."""
+"""A service that stays busy for all records for a long time is reported."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What statuses mean, as the gRPC libraries word them."""
+"""Classifying call failures from the status messages of the gRPC libraries."""
 
 from __future__ import annotations
 
@@ -72,13 +72,13 @@ RESET = "recvmsg:Connection reset by peer"
     ],
 )
 def test_what_a_status_means(code: str, details: str, connected: bool, kind: str) -> None:
-    """Of the same code, by its words and by the connection."""
+    """The same status code is classified by its message and the state of the connection."""
     found = kind_of(Status(CODES[code], details), connected=connected, in_time=True)
     assert found is CallFailureKind(kind)
 
 
 def test_who_was_not_connected_may_never_have_reached_the_service() -> None:
-    """Though it is connected by now; without that, the service passes on what it heard itself."""
+    """A connect error means unreachable only if the call began without a connection."""
     status = Status(CODES.UNAVAILABLE, f"failed to connect to all addresses; last error: {RESET}")
     found = kind_of(status, connected=True, in_time=True, began_connected=False)
     assert found is CallFailureKind.UNREACHABLE
@@ -88,7 +88,7 @@ def test_who_was_not_connected_may_never_have_reached_the_service() -> None:
 
 
 def test_a_deadline_is_the_callers_only_when_it_has_passed() -> None:
-    """Before it a handler passes on what a call of its own ended with."""
+    """`DEADLINE_EXCEEDED` before the deadline comes from the handler's own call, so is an error."""
     status = Status(CODES.DEADLINE_EXCEEDED, "Deadline Exceeded")
     assert kind_of(status, connected=True, in_time=True) is CallFailureKind.ERROR
     assert kind_of(status, connected=True, in_time=False) is CallFailureKind.DEADLINE
@@ -107,7 +107,7 @@ def test_a_deadline_is_the_callers_only_when_it_has_passed() -> None:
     ],
 )
 def test_the_pause_that_a_server_asks_for(trailers: tuple, pause_ms: int | None) -> None:
-    """Bounded; what cannot be read is no wish."""
+    """A requested pause is capped, and ignored if it is malformed."""
     error = grpc.aio.AioRpcError(
         CODES.RESOURCE_EXHAUSTED, grpc.aio.Metadata(), grpc.aio.Metadata(*trailers), ""
     )
@@ -134,7 +134,7 @@ def test_the_pause_that_a_server_asks_for(trailers: tuple, pause_ms: int | None)
     ],
 )
 def test_how_servers_say_that_they_lack_a_method(details: str) -> None:
-    """In Python, Go, Java, JavaScript, .NET, Rust, and in our SDK."""
+    """The missing-method messages of Python, Go, Java, JavaScript, .NET, Rust and the SDK match."""
     assert may_lack_method(Status(CODES.UNIMPLEMENTED, details))
     assert not may_lack_method(Status(CODES.UNKNOWN, details))
     assert not may_lack_method(Status(CODES.UNIMPLEMENTED, "no prices in this currency"))

@@ -1,4 +1,4 @@
-"""Calls on a shared stream, with services that do it well, badly, or not at all."""
+"""Calls multiplexed on a stream, with correct, faulty and non-streaming services."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ Behave = Callable[[Context], Awaitable[None]]
 
 @pytest.fixture(params=[True, False], ids=["http2", "grpc"], autouse=True)
 def http2_client(request, monkeypatch) -> None:
-    """Every test runs over both clients."""
+    """Run every test with both clients."""
     pool = partial(ClientPool, http2_client=request.param)
     monkeypatch.setitem(globals(), "ClientPool", pool)
 
@@ -37,7 +37,7 @@ def asked(data: bytes) -> int:
 
 @asynccontextmanager
 async def streams(serve, behave: Behave | None) -> AsyncIterator[Callable[..., Awaitable]]:
-    """A service that behaves so on every stream, and the way to call it."""
+    """Serve `behave` on every stream, and yield a function that calls the service."""
 
     def add(server: grpc.aio.Server) -> None:
         async def write(requests: object, context: Context) -> None:
@@ -64,7 +64,7 @@ async def streams(serve, behave: Behave | None) -> AsyncIterator[Callable[..., A
 
 @pytest.mark.asyncio
 async def test_answers_come_in_any_order_and_count_once(serve) -> None:
-    """Each is its own call's; a second answer, and one to nobody, change nothing."""
+    """Responses are matched by batch ID, and duplicate or unknown ones are ignored."""
 
     async def backwards(context: Context) -> None:
         first, second = asked(await context.read()), asked(await context.read())
@@ -79,7 +79,7 @@ async def test_answers_come_in_any_order_and_count_once(serve) -> None:
 
 @pytest.mark.asyncio
 async def test_a_service_without_streams_is_not_asked_again(serve) -> None:
-    """UNIMPLEMENTED, and answers that do not say whose they are: the call goes by itself."""
+    """`UNIMPLEMENTED` or a response without a batch ID disables streams for the service."""
     opened = 0
 
     async def nameless(context: Context) -> None:
@@ -98,7 +98,7 @@ async def test_a_service_without_streams_is_not_asked_again(serve) -> None:
 
 @pytest.mark.asyncio
 async def test_an_error_is_nobodys_until_they_are_asked_alone(serve) -> None:
-    """The service ended the stream because of one of them; another stream serves the next."""
+    """After a stream error, its calls fall back to unary calls, and later ones use a new stream."""
     opened = 0
 
     async def touchy(context: Context) -> None:
@@ -118,7 +118,7 @@ async def test_an_error_is_nobodys_until_they_are_asked_alone(serve) -> None:
 
 @pytest.mark.asyncio
 async def test_a_call_that_hangs_costs_the_others_nothing(serve) -> None:
-    """Its deadline is its own; when the others have ended the service hears of it."""
+    """Each call has its own deadline, and the stream is cancelled once the others have ended."""
     cancelled = asyncio.Event()
     late = asyncio.Event()
 
@@ -146,7 +146,7 @@ async def test_a_call_that_hangs_costs_the_others_nothing(serve) -> None:
 
 @pytest.mark.asyncio
 async def test_a_service_that_dies_is_gone_for_all(serve) -> None:
-    """Whoever was under way hears UNAVAILABLE, as from a call of its own."""
+    """Calls in flight fail with `UNAVAILABLE` when the service dies, as unary calls would."""
     reading = asyncio.Event()
 
     async def read(context: Context) -> None:
@@ -160,6 +160,6 @@ async def test_a_service_that_dies_is_gone_for_all(serve) -> None:
         for server in serve.servers.values():
             await server.stop(None)
         with pytest.raises(grpc.aio.AioRpcError) as error:
-            assert await lost is None  # its port still answered: ask by a call of its own
+            assert await lost is None  # The port was still open, so a unary call is requested.
             await call(1)
         assert error.value.code() is grpc.StatusCode.UNAVAILABLE

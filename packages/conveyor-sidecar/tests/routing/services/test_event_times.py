@@ -1,4 +1,4 @@
-"""Event times are taken from the last record of a batch, whatever it says."""
+"""A batch's event time is taken from its last record."""
 
 import time
 
@@ -11,7 +11,7 @@ from conveyor_sidecar.routing.services.event_times import event_time_us
 
 
 def batch(*seconds: int | None) -> tuple[bytes, bytes]:
-    """Records of these times, some without any."""
+    """Return a batch of records with these event times; None means no time."""
     parts = []
     for moment in seconds:
         record = record_pb2.Record(payload=b"x" * 300)

@@ -1,4 +1,4 @@
-"""Batches that follow each other closely are joined, and nothing is lost or mixed up."""
+"""Batches in quick succession are merged, without loss or reordering."""
 
 from __future__ import annotations
 
@@ -26,8 +26,9 @@ def batch(number: int, records: int = 1, partition: str = "0", offsets: bool = T
 async def test_batches_of_a_partition_are_joined_until_it_is_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The position is that of the last one."""
-    monkeypatch.setattr(gathered_batches, "_CLOSE_S", 1.0)  # however busy the machine is
+    """A merged batch has the position of its last part."""
+    # This holds however busy the machine is.
+    monkeypatch.setattr(gathered_batches, "_CLOSE_S", 1.0)
     monkeypatch.setattr(gathered_batches, "_ROW", 1)
     came: list[CheckedBatch] = []
     gathered = GatheredBatches(came.append)
@@ -44,7 +45,7 @@ async def test_batches_of_a_partition_are_joined_until_it_is_time(
 
 @pytest.mark.asyncio
 async def test_only_what_may_have_company_waits_for_it() -> None:
-    """A few short batches do not, even if a delay has brought them together; a long one does."""
+    """A few small batches are not held, even if they arrive together; a large one is."""
     came: list[CheckedBatch] = []
     gathered = GatheredBatches(came.append)
     for number in range(gathered_batches._ROW):
@@ -56,7 +57,7 @@ async def test_only_what_may_have_company_waits_for_it() -> None:
 
 @pytest.mark.asyncio
 async def test_a_batch_that_need_not_wait_takes_those_before_it_along() -> None:
-    """The processor is no longer short."""
+    """A batch that is not held flushes the held ones with it."""
     came: list[CheckedBatch] = []
     gathered = GatheredBatches(came.append)
     gathered.add(batch(1, 100), hold=True)
@@ -68,8 +69,9 @@ async def test_a_batch_that_need_not_wait_takes_those_before_it_along() -> None:
 async def test_what_does_not_go_together_stays_apart_and_in_order(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Another partition, records that were only named, and more than a frame takes."""
-    monkeypatch.setattr(gathered_batches, "_CLOSE_S", 1.0)  # however busy the machine is
+    """Batches are not merged across partitions, with oversize records, or beyond a frame."""
+    # This holds however busy the machine is.
+    monkeypatch.setattr(gathered_batches, "_CLOSE_S", 1.0)
     monkeypatch.setattr(gathered_batches, "_ROW", 1)
     came: list[CheckedBatch] = []
     gathered = GatheredBatches(came.append)

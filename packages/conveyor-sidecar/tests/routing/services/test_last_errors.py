@@ -1,10 +1,10 @@
-"""An error of a stage is told while it is news."""
+"""A stage's last error is reported only while it is recent."""
 
 from conveyor_sidecar.routing.services.last_errors import NEWS_S, LastErrors
 
 
 def test_an_old_failure_is_not_told_for_ever() -> None:
-    """The latest of each stage counts, and only for some minutes."""
+    """Only each stage's latest error is reported, and only for some minutes."""
     now = [0.0]
     errors = LastErrors(lambda: now[0])
     errors.note("default/p", "enrich", "connection refused")

@@ -1,4 +1,4 @@
-"""What lookups remember: for its time, and within a bound of bytes."""
+"""The lookup cache is bounded by time and by bytes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ ONE, OTHER = InstanceKey("default/p", "users", 0), InstanceKey("default/p", "pri
 
 
 def test_values_and_absence_are_known_until_their_time() -> None:
-    """Each instance has its own; what has expired is dropped when somebody asks for it."""
+    """Hits and misses are cached per instance, and expired entries are dropped on access."""
     cache = LookupCache()
     cache.put(ONE, {b"a": {"name": "Ada"}, b"b": None}, 0, 10)
     assert cache.get(ONE, [b"a", b"b", b"c"], 9) == {b"a": {"name": "Ada"}, b"b": None}
@@ -21,7 +21,7 @@ def test_values_and_absence_are_known_until_their_time() -> None:
 
 
 def test_what_has_expired_makes_room_before_it_is_needed() -> None:
-    """Nobody has to ask for those keys again."""
+    """Expired entries are dropped on insertion, even if they are never requested again."""
     cache = LookupCache()
     cache.put(ONE, {bytes([number]): None for number in range(100)}, 0, 10)
     cache.put(OTHER, {b"a": None}, 11, 21)
@@ -31,7 +31,7 @@ def test_what_has_expired_makes_room_before_it_is_needed() -> None:
 
 
 def test_the_oldest_goes_when_the_bytes_are_used_up() -> None:
-    """Over all instances; a value that was found again is not old any more."""
+    """Eviction spans all instances, and storing a value again renews it."""
     headers = {"text": "x" * 5_000}
     cache = LookupCache(bytes_max=20_000)
     cache.put(ONE, {b"a": headers, b"b": headers}, 0, 10)
@@ -44,7 +44,7 @@ def test_the_oldest_goes_when_the_bytes_are_used_up() -> None:
 
 
 def test_instances_that_are_gone_leave_nothing() -> None:
-    """The others keep what they have."""
+    """Entries of removed instances are dropped, and the others are kept."""
     cache = LookupCache()
     cache.put(ONE, {b"a": None}, 0, 10)
     left = cache.bytes
@@ -54,7 +54,7 @@ def test_instances_that_are_gone_leave_nothing() -> None:
 
 
 def test_the_estimate_covers_what_is_used() -> None:
-    """For small values, where the entry itself is most of it, and for large ones."""
+    """The size estimate is close to the real memory use for small and large values."""
     for length in (1, 5_000):
         cache = LookupCache()
         tracemalloc.start()

@@ -1,4 +1,4 @@
-"""Pushed batches between applications and the engine, which is played by the test."""
+"""Pushed batches between applications and the engine, which the test simulates."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ CREDIT.credit.records_limit = CREDIT.credit.bytes_limit = 1_000
 
 
 class Bench:
-    """Pushed sources that the pipelines `p` and `q` read."""
+    """Push sources that the pipelines `p` and `q` read."""
 
     def __init__(self) -> None:
         self.events: list[Event] = []
@@ -33,7 +33,7 @@ class Bench:
         self.sources = PushedSources(table, self.events.append, lambda *_: b"")
 
     def begin(self, pipeline: str, stream: int) -> InstanceKey:
-        """The engine reads a source, with credit."""
+        """Open a source with credit, as the engine would."""
         source = InstanceKey(pipeline, "src", 0)
         self.sources.open(OpenSource(source, stream, 1, "me/orders"))
         self.sources.send(source, stream, OPEN)
@@ -41,21 +41,21 @@ class Bench:
         return source
 
     def push(self, client: PushingClient, sequence: int, stages: set[tuple[str, str]]) -> None:
-        """An application hands a batch over."""
+        """Push a batch, as an application would."""
         assert not client.has_ended(sequence)
         batch = client.open[sequence] = PushedBatch(client, sequence, b"a", bytes([1, 0, 0, 0]))
         self.sources.add(batch, stages)
 
     @property
     def given(self) -> list[str]:
-        """To which pipelines batches went."""
+        """The pipelines that received batches."""
         return [one.source.pipeline for one in self.events if isinstance(one, SourceBatchRead)]
 
 
 @pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_a_pipeline_that_is_replaced_twice_in_a_row_misses_nothing(monkeypatch) -> None:
-    """Others go on without it when it is away for long, and not for an earlier absence."""
+    """Only a pipeline's current absence counts toward the time after which it is skipped."""
     monkeypatch.setattr(pushed_sources, "ABSENT_MAX_S", 0.4)
     bench = Bench()
     bench.begin("q", 1)
@@ -70,7 +70,7 @@ async def test_a_pipeline_that_is_replaced_twice_in_a_row_misses_nothing(monkeyp
 
 @pytest.mark.asyncio
 async def test_an_application_that_leaves_leaves_nothing_that_waits() -> None:
-    """Else each one that comes and goes would take memory for as long as a sink is stuck."""
+    """A disconnected client's queued batches are dropped, or a stuck sink would leak memory."""
     bench, client = Bench(), PushingClient()
     bench.begin("q", 1)
     bench.push(client, 1, {("q", "src")})
@@ -79,5 +79,6 @@ async def test_an_application_that_leaves_leaves_nothing_that_waits() -> None:
     assert list(client.open) == [1]
     bench.begin("p", 2)
     assert bench.given == ["q"]
-    bench.push(client, 2, {("p", "src")})  # it is back, and repeats what has no answer
+    # The client reconnects and resends its unconfirmed batch.
+    bench.push(client, 2, {("p", "src")})
     assert bench.given == ["q", "p"]

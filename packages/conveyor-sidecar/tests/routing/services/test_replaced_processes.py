@@ -1,4 +1,4 @@
-"""A connection that stands, and another process behind its address."""
+"""Detecting an open connection whose address now belongs to another process."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def same(value: int) -> int:
 
 
 class Proxy:
-    """Holds connections open whose process is gone, as a forked worker would."""
+    """A proxy that keeps connections open after their process is gone, as a forked worker does."""
 
     def __init__(self, port: int) -> None:
         self.port = port
@@ -38,13 +38,13 @@ class Proxy:
         )
 
     async def close(self) -> None:
-        """Let everything go."""
+        """Close all connections."""
         for writer in self._writers:
             writer.close()
         await asyncio.gather(*[one.wait_closed() for one in self._writers], return_exceptions=True)
 
     def kill(self) -> None:
-        """Nothing more comes through on the connections that there are."""
+        """Stop forwarding on the existing connections."""
         self.silent |= self._writers
 
     async def _copy(
@@ -66,7 +66,7 @@ async def pool() -> AsyncIterator[ClientPool]:
 
 @pytest.mark.asyncio
 async def test_a_connection_to_a_process_that_was_replaced_is_found(pool, monkeypatch) -> None:
-    """While the process answers on it, nothing happens, and nothing when nobody answers at all."""
+    """A connection is stale only if it is silent while another process answers at its address."""
     monkeypatch.setattr(replaced_processes, "ANSWER_S", 0.3)
     gone: asyncio.Queue[str] = asyncio.Queue()
     replaced = ReplacedProcesses(pool, gone.put)
@@ -96,7 +96,7 @@ async def test_a_connection_to_a_process_that_was_replaced_is_found(pool, monkey
 
 @pytest.mark.asyncio
 async def test_a_process_that_is_busy_is_not_taken_for_another(pool, serve, monkeypatch) -> None:
-    """It answers the older question late, and says the same name."""
+    """A process that responds late on the existing connection is not considered replaced."""
     monkeypatch.setattr(replaced_processes, "ANSWER_S", 0.05)
     gone: list[str] = []
 

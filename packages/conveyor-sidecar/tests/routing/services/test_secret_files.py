@@ -12,7 +12,7 @@ from conveyor_sidecar.routing.services.secret_files import (
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
-    """A folder of secrets beside the key of a sidecar."""
+    """Return a secrets directory next to a sidecar's private key."""
     (tmp_path / "identity").mkdir()
     (tmp_path / "identity" / "key.pem").write_text("the sidecar's own")
     folder = tmp_path / "secrets"
@@ -22,7 +22,7 @@ def folder(tmp_path: Path) -> Path:
 
 
 def test_a_secret_is_a_text_without_its_line_end(folder: Path) -> None:
-    """Also behind symlinks within the folder, and where the folder is one."""
+    """A secret is read without its final newline, also through symlinks within the directory."""
     assert read_secret(folder, "pg/password") == "hunter 2"
     (folder / "other").symlink_to("pg/password")
     (folder.parent / "linked").symlink_to(folder)
@@ -50,7 +50,7 @@ def test_a_secret_is_a_text_without_its_line_end(folder: Path) -> None:
     ],
 )
 def test_nothing_else_is_read(folder: Path, name: str) -> None:
-    """What lies outside, what is no file, and what is none of a bounded size."""
+    """Paths outside the directory, special files, and empty, large or binary files are rejected."""
     (folder / "link").symlink_to("../identity/key.pem")
     (folder / "linked").symlink_to(folder.parent / "identity")
     (folder / "loop").symlink_to("loop")
@@ -64,6 +64,6 @@ def test_nothing_else_is_read(folder: Path, name: str) -> None:
 
 
 def test_an_absolute_path_is_not_read(folder: Path) -> None:
-    """Though it exists."""
+    """An absolute path is rejected, even if the file exists."""
     with pytest.raises(NoSecretError, match="resolves to a location outside"):
         read_secret(folder, str(folder.parent / "identity" / "key.pem"))

@@ -1,4 +1,4 @@
-"""Who knows the values of references in a `config`, and for how long."""
+"""Resolving the secret references in a `config`, and redacting their values."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def known(**values: str) -> SecretConfig:
 
 
 def test_what_a_service_says_has_references_again() -> None:
-    """The longest first, where one secret is a part of another; very short ones stay."""
+    """Secrets are redacted longest first, and very short ones are not redacted."""
     config = known(password="hunter", key="hunter-2")
     assert config.told() == {"url": "pg://hunter@db/hunter-2"}
     assert config.hide("hunter-2 and hunter") == f"{KEY} and {PASSWORD}"
@@ -52,7 +52,7 @@ def test_what_a_service_says_has_references_again() -> None:
 
 @pytest.mark.parametrize("said", [repr, json.dumps, lambda value: quote(value, safe="")])
 def test_a_secret_is_known_as_errors_write_it(said: Callable[[str], str]) -> None:
-    """With escapes, which a key of several lines always has, or as a part of an address."""
+    """A secret is redacted in its escaped and URL-encoded forms."""
     value = "-----BEGIN KEY-----\n/a+'ä\n-----END KEY-----"
     hidden = known(password=value, key="key-1").hide(f"no key: {said(value)}")
     assert "BEGIN" not in hidden
@@ -60,27 +60,27 @@ def test_a_secret_is_known_as_errors_write_it(said: Callable[[str], str]) -> Non
 
 
 def test_a_secret_that_is_written_for_an_address_is_known_without_that() -> None:
-    """Drivers take addresses apart before they complain."""
+    """A URL-encoded secret is also redacted when decoded, as drivers print it in errors."""
     config = known(password="p%40ss%2Fword", key="key-1")
     assert config.hide("p@ss/word is wrong") == f"{PASSWORD} is wrong"
 
 
 def test_a_former_secret_is_known_again() -> None:
-    """A service may still work with it."""
+    """A previous secret is still redacted, because a service may still be using it."""
     config = known(password="first-one", key="key-1")
     assert config.fill({PASSWORD: "second-one", KEY: "key-1"})
     assert config.hide("not first-one but second-one") == f"not {PASSWORD} but {PASSWORD}"
 
 
 def test_a_secret_that_was_cut_off_is_hidden_though_the_text_got_shorter() -> None:
-    """Texts of services are cut at 1,024 characters."""
+    """A secret is redacted even if the 1,024-character limit on messages cut it off."""
     config = known(password="p" * 500 + "-end", key="key-1")
     said = f"{'p' * 500}-end is refused; {'x' * 40} {'p' * 500}-end"[:1_024]
     assert "ppp" not in config.hide(said)
 
 
 def test_nobody_sees_values_by_looking() -> None:
-    """Only who asks for them; a config without references is the mapping itself."""
+    """Printing a config shows no secret, and a config without references is not wrapped."""
     config = known(password="hunter-2", key="key-1")
     assert "hunter" not in f"{config} {config!r} {dict(config)}"
     plain = {"a": "${b}"}
@@ -88,7 +88,7 @@ def test_nobody_sees_values_by_looking() -> None:
 
 
 def test_a_stage_with_many_secrets_hides_all_of_them(tmp_path: Path) -> None:
-    """Only of those that it had before the oldest are forgotten."""
+    """The limit on remembered secrets applies only to previous values."""
     names = [f"key-{number}" for number in range(100)]
     for name in names:
         (tmp_path / name).write_text(f"value of {name};")
@@ -101,7 +101,7 @@ def test_a_stage_with_many_secrets_hides_all_of_them(tmp_path: Path) -> None:
 
 @pytest.mark.asyncio
 async def test_a_former_secret_outlives_the_table(tmp_path: Path) -> None:
-    """Each change of who runs what brings another one, and the service may not notice."""
+    """A previous secret is still redacted after a table change, which a service may not notice."""
     secrets, key = Secrets(tmp_path, lambda _: None), tmp_path / "key"
     key.write_text("first-one")
     watched(secrets, key="${file:key}")
@@ -114,7 +114,7 @@ async def test_a_former_secret_outlives_the_table(tmp_path: Path) -> None:
 
 @pytest.mark.asyncio
 async def test_a_table_that_comes_while_secrets_are_read_keeps_its_own(tmp_path: Path) -> None:
-    """No stage of it begins to wait because the one before had other secrets."""
+    """A refresh that overlaps a table change does not affect the new table's secrets."""
     changed: list[set[tuple[str, str]]] = []
     secrets = Secrets(tmp_path, changed.append)
     (tmp_path / "key").write_text("one")
@@ -133,7 +133,7 @@ async def test_a_table_that_comes_while_secrets_are_read_keeps_its_own(tmp_path:
 def test_a_variable_that_no_message_can_carry_is_none(
     monkeypatch: pytest.MonkeyPatch, value: bytes
 ) -> None:
-    """Its stage waits; a call with it would end the sidecar."""
+    """A variable that is not UTF-8 makes its stage wait, instead of crashing the sidecar."""
     monkeypatch.setitem(os.environb, b"PASSWORD", value)
     config = watched(Secrets(None, lambda _: None), password="${env:PASSWORD}")
     with pytest.raises(SecretMissing, match=r"waits for \$\{env:PASSWORD\}"):

@@ -1,4 +1,4 @@
-"""Lines to real SDK servers, and none to others."""
+"""Stream connections to SDK servers, and their absence for other servers."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ REQUEST = transform_pb2.TransformRequest(records=[record_pb2.Record(payload=b"1"
 @transform
 async def patient(value: int) -> int:
     if value < 0:
-        await asyncio.get_running_loop().create_future()  # for ever
+        await asyncio.get_running_loop().create_future()  # This never completes.
     return value + 1
 
 
 @pytest_asyncio.fixture
 async def lines() -> AsyncIterator[ServiceConnections]:
-    """Lines over a pool of their own."""
+    """Yield connections that use their own client pool."""
     pool = ClientPool()
     made = ServiceConnections(pool, StreamLimits())
     yield made
@@ -41,7 +41,7 @@ async def lines() -> AsyncIterator[ServiceConnections]:
 
 @pytest.mark.asyncio
 async def test_one_request_is_asked_over_a_line(lines: ServiceConnections) -> None:
-    """Answers, refusals and deadlines are those of gRPC."""
+    """Responses, errors and deadlines behave as in gRPC."""
     async with Server([patient], drain=0) as server:
         endpoint = f"127.0.0.1:{server.port}"
         await lines.open(endpoint)
@@ -61,8 +61,7 @@ async def test_one_request_is_asked_over_a_line(lines: ServiceConnections) -> No
 
 @pytest.mark.asyncio
 async def test_a_service_of_another_kind_has_no_line(lines: ServiceConnections, serve) -> None:
-    """It says no carriers, or has no `Describe` at all; gRPC is used, and nobody calls it a
-    fallback."""
+    """A service that offers no stream transport uses gRPC, which does not count as a fallback."""
     described = info_pb2.ServiceDescription(name="x", kind=info_pb2.KIND_TRANSFORM)
     for described_as in ([described], None):
         endpoint = f"127.0.0.1:{await serve([], described_as)}"
@@ -75,7 +74,7 @@ async def test_a_service_of_another_kind_has_no_line(lines: ServiceConnections, 
 async def test_calls_end_with_the_process_and_its_successor_has_a_line_of_its_own(
     lines: ServiceConnections,
 ) -> None:
-    """A process that ends in the middle of a call costs that call."""
+    """Calls fail when their process exits, and its successor gets a new connection."""
     async with Server([patient], drain=0) as server:
         endpoint = f"127.0.0.1:{server.port}"
         await lines.open(endpoint)
@@ -88,7 +87,8 @@ async def test_calls_end_with_the_process_and_its_successor_has_a_line_of_its_ow
         await asked
     assert caught.value.code() is grpc.StatusCode.CANCELLED
     assert lines.line(endpoint) is None
-    with pytest.raises(grpc.aio.AioRpcError) as caught:  # who was about to call is told as well
+    # A later call on the old connection fails too.
+    with pytest.raises(grpc.aio.AioRpcError) as caught:
         await first.ask(PROCESS_METHOD, REQUEST.SerializeToString(), 10)
     assert caught.value.code() is grpc.StatusCode.CANCELLED
     async with Server([patient], ports=[server.port], drain=0):
@@ -99,14 +99,14 @@ async def test_calls_end_with_the_process_and_its_successor_has_a_line_of_its_ow
 
 @pytest.mark.asyncio
 async def test_a_process_whose_handler_blocks_keeps_its_line() -> None:
-    """It cannot even say that it is alive; its calls end by their own timeout, if at all."""
+    """A blocked process keeps its connection without keepalives; only call timeouts apply."""
     pool = ClientPool()
     lines = ServiceConnections(pool, StreamLimits(alive_s=0.01, silence_s=0.03))
     async with Server([patient], drain=0) as server:
         endpoint = f"127.0.0.1:{server.port}"
         await lines.open(endpoint)
         (there,) = server._streams._listener._streams
-        there._timer.cancel()  # as if its event loop stood still
+        there._timer.cancel()  # Simulate a blocked event loop.
         here = lines._streams[endpoint]
         async with asyncio.timeout(10):
             while here._silences < 10 and not here._closed.done():
@@ -119,7 +119,7 @@ async def test_a_process_whose_handler_blocks_keeps_its_line() -> None:
 
 @pytest.mark.asyncio
 async def test_a_message_that_is_too_large_costs_its_own_call_only(monkeypatch) -> None:
-    """A request or an answer; the line stays, and others on it run once."""
+    """An oversize request or response fails its call, and the connection stays open."""
 
     @transform
     def sized(value: int) -> str:
@@ -148,7 +148,7 @@ async def test_a_message_that_is_too_large_costs_its_own_call_only(monkeypatch) 
 async def test_a_line_that_this_side_ends_is_no_death_of_the_process(
     lines: ServiceConnections,
 ) -> None:
-    """Else the records would be quarantined for a killing."""
+    """A connection that the sidecar closes is no crash, or its records would be quarantined."""
     async with Server([patient], drain=0) as server:
         endpoint = f"127.0.0.1:{server.port}"
         await lines.open(endpoint)
@@ -167,7 +167,7 @@ async def test_a_line_that_this_side_ends_is_no_death_of_the_process(
 async def test_a_line_from_before_its_process_was_connected_anew_is_replaced(
     lines: ServiceConnections,
 ) -> None:
-    """A worker that the process forked may hold it open. Calls are lost if the process is gone."""
+    """A suspect connection is replaced, since a forked worker may hold it open after a crash."""
     async with Server([patient], drain=0) as server:
         endpoint = f"127.0.0.1:{server.port}"
         await lines.open(endpoint)
@@ -177,7 +177,7 @@ async def test_a_line_from_before_its_process_was_connected_anew_is_replaced(
         lines.doubt(endpoint)
         data = await first.ask(PROCESS_METHOD, REQUEST.SerializeToString(), 10)
         assert transform_pb2.TransformResponse.FromString(data).records[0].payload == b"2"
-        server._streams._listener._server.close()  # as the end of the process would
+        server._streams._listener._server.close()  # Simulate the exit of the process.
         lines._dialer._limits = None
         await lines.open(endpoint)
         with pytest.raises(ConnectionLost):
@@ -186,7 +186,7 @@ async def test_a_line_from_before_its_process_was_connected_anew_is_replaced(
 
 
 class Counted:
-    """A transform that counts its runs, and answers once its gate is open."""
+    """A transform that records its runs, and responds once its gate is open."""
 
     def __init__(self) -> None:
         self.runs: list[int] = []
@@ -207,7 +207,7 @@ class Counted:
 async def test_a_connection_that_breaks_makes_no_handler_run_twice(
     lines: ServiceConnections, moment: str
 ) -> None:
-    """Whatever it had brought of the call; the process lives, and is asked for what is missing."""
+    """A call survives a broken connection at any stage, and its handler runs only once."""
     counted = Counted()
     async with Server([counted.service], drain=0) as server:
         endpoint = f"127.0.0.1:{server.port}"
@@ -244,7 +244,7 @@ async def test_a_connection_that_breaks_makes_no_handler_run_twice(
 async def test_a_call_that_breaks_each_connection_ends(
     lines: ServiceConnections, monkeypatch
 ) -> None:
-    """It has failed, though its process lives: it is not asked for without end."""
+    """A call that breaks every connection eventually fails instead of being resent forever."""
     counted = Counted()
     async with Server([counted.service], drain=0) as server:
         endpoint = f"127.0.0.1:{server.port}"

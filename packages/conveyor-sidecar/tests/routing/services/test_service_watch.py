@@ -1,4 +1,4 @@
-"""Whether a service counts as up, against real servers."""
+"""Whether a service is considered up, against real servers."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from conveyor_sidecar.routing.services.service_watch import ServiceWatch
 
 
 class Curt(health_pb2_grpc.HealthServicer):
-    """Answers each watch once and ends it, as simple servers do."""
+    """A health servicer that sends one status and ends the watch, as simple servers do."""
 
     def __init__(self) -> None:
         self.status = health_pb2.HealthCheckResponse.NOT_SERVING
@@ -34,7 +34,7 @@ class Curt(health_pb2_grpc.HealthServicer):
 
 @pytest.mark.asyncio
 async def test_a_service_whose_health_stream_ends_is_asked_again(serve) -> None:
-    """Its last word was that it cannot work now; without a question it would be down for ever."""
+    """A watch that ends with `NOT_SERVING` is reopened, or the service would stay down forever."""
     servicer, events = Curt(), asyncio.Queue[Event]()
     port = await serve(
         None, add=lambda s: health_pb2_grpc.add_HealthServicer_to_server(servicer, s)
