@@ -280,7 +280,7 @@ async def test_a_sidecar_that_was_off_for_too_long_says_what_it_needs(tmp_path: 
     with pytest.raises(SidecarError, match=r"expired 4 days ago.*CONVEYOR_JOIN"):
         await own_identity(settings, tmp_path, "a")
     issue(authority, tmp_path)
-    with pytest.raises(SidecarError, match=r"this is sidecar b .*CONVEYOR_JOIN"):
+    with pytest.raises(SidecarError, match=r"this process is sidecar b .*CONVEYOR_JOIN"):
         await own_identity(settings, tmp_path, "b")
     assert await own_identity(settings, tmp_path, "a")
 

@@ -273,7 +273,7 @@ async def test_a_full_shelf_blocks_its_stage_and_says_so(world: World) -> None:
     def blocked() -> bool:
         beat = world.router.heartbeats.get("b")
         return beat is not None and any(
-            stage.last_error.startswith("blocked: dead letters of pipeline default/p fill")
+            stage.last_error.startswith("blocked: dead letters of pipeline default/p have reached")
             for stage in beat.stages
         )
 

@@ -100,9 +100,12 @@ class Handlers:
         if not call.service and len(services) == 1:
             return services[0]
         names = ", ".join(service.name for service in services)
+        # Sidecars, including released ones, match "there is no ". Without it they blame the
+        # records and dead-letter them, instead of waiting for the right service.
         raise Refusal(
             grpc.StatusCode.UNIMPLEMENTED,
-            f"this process has no {kind.__name__.lower()} {call.service!r}; it has: {names}",
+            f"there is no {kind.__name__.lower()} {call.service!r} in this process; "
+            f"it has: {names}",
         )
 
     async def answer(

@@ -38,7 +38,7 @@ def test_a_good_answer_is_taken_apart() -> None:
         ({"records": [RECORD]}, "1 records but 0 parents"),
         ({"records": [RECORD], "parents": [3]}, "refers to input 3, but the call had 3"),
         ({"records": [RECORD], "parents": [0], "routes": ["a", "b"]}, "2 routes"),
-        ({"failures": [record_pb2.Failure(index=9)]}, "names record 9"),
+        ({"failures": [record_pb2.Failure(index=9)]}, "refers to record 9"),
         (
             {
                 "records": [RECORD],
