@@ -1,4 +1,4 @@
-"""Marked secrets go through a secured cluster that is killed, saved and asked about everything."""
+"""Marked secrets do not leak from a secured cluster across kills, backups and queries."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ _ZLIB = re.compile(rb"\x78[\x01\x5e\x9c\xda]")
 
 
 class WholeTraces(TraceReceiver):
-    """Keeps what it was sent as it came."""
+    """Keeps the raw bytes of every export request."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -65,7 +65,7 @@ def bucket(minio: MinioServer) -> str:
 
 
 class Secured:
-    """A router that wants certificates, on loopback, and a person with one."""
+    """A router on loopback that requires mutual TLS, and a logged-in operator."""
 
     def __init__(self, folder: Path, traces: str) -> None:
         self.folder = folder
@@ -81,10 +81,10 @@ class Secured:
             },
         )
         self.said = ""
-        """All that commands have printed."""
+        """The combined output of all commands."""
 
     async def conveyor(self, *words: str, expect: int | None = 0, quiet: bool = False) -> str:
-        """Run a command; keep what it says unless that is what was asked for."""
+        """Run a command and collect its output. With `quiet`, collect only standard error."""
         process = await asyncio.create_subprocess_exec(
             program("conveyor"),
             *words,
@@ -100,7 +100,7 @@ class Secured:
 
 
 def unpacked(data: bytes) -> bytes:
-    """The data, and behind them whatever is compressed in them."""
+    """Return the data, followed by any zlib streams in it, decompressed."""
     parts = [data]
     for found in _ZLIB.finditer(data):
         try:
@@ -124,8 +124,10 @@ def page(port: int, path: str) -> bytes:
 @pytest.mark.asyncio
 @pytest.mark.timeout(240)
 async def test_no_secret_is_where_it_need_not_be(tmp_path: Path, bucket: str) -> None:
-    """Passwords, keys and tokens are in no log, trace, metric, answer, state or backup, though a
-    service tells its own; records are in dead letters alone.
+    """No log, trace, metric, response, state or backup contains a password, key or token.
+
+    This holds even if a service quotes its own secret. Payloads appear only in dead letters and
+    spill files.
     """
     authority = Authority.create(time.time())
     (tmp_path / "ca.pem").write_bytes(authority.pem)
@@ -274,7 +276,7 @@ def _objects(bucket: str) -> dict[str, bytes]:
 
 
 def _keys(folder: Path) -> set[str]:
-    """A line of each private key that anybody has."""
+    """Return one line of every private key in the directory."""
     found = set()
     for path in folder.rglob("*.pem"):
         text = path.read_text()

@@ -1,4 +1,4 @@
-"""The walkthrough of docs/operate-raft.md, typed into a shell, shows what the page says."""
+"""The walkthrough in docs/operate-raft.md produces the documented output."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PAGE = ROOT / "docs" / "operate-raft.md"
 @pytest.mark.long
 @pytest.mark.timeout(300)
 def test_the_walk(tmp_path: Path) -> None:
-    """From the first start over a backup and three disasters to a new cluster."""
+    """The walkthrough runs from the first start through a backup and recovery to a new cluster."""
     (tmp_path / "examples").symlink_to(ROOT / "examples")
     base = free_base(6)
     ports = {f"700{number}": str(base + number) for number in (1, 2, 3)}
@@ -29,7 +29,7 @@ def test_the_walk(tmp_path: Path) -> None:
 
 
 def test_the_certificates_of_the_page_are_what_nodes_ask_for(tmp_path: Path) -> None:
-    """With the OpenSSL of this machine, as an operator would type it."""
+    """The page's OpenSSL commands produce a valid node certificate."""
     (recipe,) = re.findall(r"```sh\n(openssl .*?)```", PAGE.read_text(), re.DOTALL)
     subprocess.run(["bash", "-ec", recipe], cwd=tmp_path, check=True, capture_output=True)
     chain, authorities = (

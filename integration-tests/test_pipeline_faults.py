@@ -49,7 +49,7 @@ Key = tuple[str, int]
 
 @dataclass(frozen=True)
 class Killed:
-    """One kill: how many lines the sink had, and which positions were committed by then."""
+    """The sink's line count and the committed positions at one kill."""
 
     name: str
     lines: int
@@ -57,7 +57,7 @@ class Killed:
 
 
 def delivered(output: Path) -> list[Key]:
-    """Return the deliveries in order; a line cut by a kill is none."""
+    """Return the deliveries in order, ignoring a line truncated by a kill."""
     if not output.exists():
         return []
     lines = output.read_text().rpartition("\n")[0].splitlines()
@@ -78,7 +78,7 @@ async def committed(deployment: Deployment, output: Path) -> dict[str, int]:
 
 
 def kill_in_one_moment(processes: Collection[LocalProcess]) -> None:
-    """None of them sees another one die."""
+    """Kill processes so that none of them observes another's death."""
     for process in processes:
         process.pause()
     for process in processes:
@@ -87,7 +87,7 @@ def kill_in_one_moment(processes: Collection[LocalProcess]) -> None:
 
 @pytest.mark.long
 async def test_killing_each_process_and_then_all_loses_nothing(tmp_path: Path) -> None:
-    """Every record arrives; a record arrives twice only if it was not yet done at a kill."""
+    """Every record arrives, and only records uncommitted at a kill are duplicated."""
     output, held_back = tmp_path / "delivered.txt", tmp_path / "held-back"
     held_back.touch()
     environment = {
@@ -109,7 +109,7 @@ async def test_killing_each_process_and_then_all_loses_nothing(tmp_path: Path) -
         total = 2 * COUNT * 9 // 10
 
         async def note_kill(name: str) -> None:
-            """Let records flow, then remember how things stand."""
+            """Let records flow, then record the state before a kill."""
             target = total * (len(kills) + 1) // (len(victims) + 4)
             await wait_until(
                 lambda: len(delivered(output)) >= target,
@@ -140,7 +140,7 @@ async def test_killing_each_process_and_then_all_loses_nothing(tmp_path: Path) -
 
 
 def check_duplicates(deliveries: list[Key], kills: list[Killed]) -> None:
-    """Check that whatever came twice was not committed when the process was killed before it."""
+    """Check that each duplicate was uncommitted at the preceding kill."""
     seen: set[Key] = set()
     for line, (partition, offset) in enumerate(deliveries):
         if (partition, offset) in seen:
@@ -156,7 +156,7 @@ def check_duplicates(deliveries: list[Key], kills: list[Killed]) -> None:
 
 @pytest.mark.long
 async def test_a_branch_without_its_service_does_not_stop_the_others(tmp_path: Path) -> None:
-    """The only sink of a spilling edge is away: the other one goes on, and gets nothing twice."""
+    """While the sink of a spilling edge is down, the other branch completes without duplicates."""
     outputs = {name: tmp_path / f"{name}.txt" for name in ("append", "spare")}
     environment = {"NUMBERS_COUNT": str(COUNT), "NUMBERS_PER_SECOND": str(PER_SECOND)}
     async with deployed(tmp_path, routers=1, environment=environment) as running:

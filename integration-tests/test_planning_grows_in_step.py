@@ -1,4 +1,4 @@
-"""Ten times as much to plan is at most eleven times the work, on whatever machine."""
+"""Ten times the planner's input costs at most eleven times the work."""
 
 from control import planning
 
@@ -7,7 +7,7 @@ MOST = 11.0
 
 
 def test_planning_grows_in_step() -> None:
-    """Counted in function calls, so that no processor's cache or neighbour has a say in it."""
+    """Work is counted in function calls, so CPU caches and machine load do not affect it."""
     rows = [
         *planning.following((30, 300), planning.CALLS),
         *planning.waiting((30, 300), planning.CALLS),

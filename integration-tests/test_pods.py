@@ -1,7 +1,7 @@
-"""Pods as Kubernetes makes them: each with ports and a loopback of its own, and one name for the
-routers. A proxy for the web, which their environment names, is none for them.
+"""Sidecars run in Kubernetes-like pods, with their own networks and one router DNS name.
 
-The sidecars get what the specification's deployment gives them, and nothing else.
+They get only the variables of the specification's deployment, and must ignore the HTTP proxy in
+their environment.
 """
 
 from __future__ import annotations
@@ -43,15 +43,16 @@ def pods(tmp_path: Path) -> Iterator[Pods]:
 
 
 async def first_line(process: LocalProcess) -> str:
-    """Wait for the first line of a log; return what it says."""
+    """Wait for the first line of a log, and return its message."""
     await wait_until(lambda: bool(process.tail()), "a line in the log", needs=[process])
     return str(json.loads(process.log.read_text().splitlines()[0])["event"])
 
 
 @pytest.mark.asyncio
 async def test_the_sample_runs_as_it_stands(pods: Pods, tmp_path: Path) -> None:
-    """Services on the same port of two pods, in one pipeline. Only the router is told that the
-    network is trusted; a sidecar that comes before it says what it waits for.
+    """Services on the same port in two pods form a pipeline, with only the router set insecure.
+
+    A sidecar that starts before the router logs what it is waiting for.
     """
     output = tmp_path / "written"
     pods.start(1, "numbers", app("numbers_source"), PORT="50051", NUMBERS_COUNT=str(COUNT))
@@ -78,8 +79,9 @@ async def test_the_sample_runs_as_it_stands(pods: Pods, tmp_path: Path) -> None:
 async def test_a_sidecar_opens_itself_only_where_its_user_left_that_to_the_routers(
     pods: Pods,
 ) -> None:
-    """Neither against its user's word, nor without that of a router: what answers on the Raft port
-    says as little of it as a router of an earlier release.
+    """A sidecar stays on loopback if its user forbids plaintext or no router permits it.
+
+    The Raft port stands in for a router of an earlier release, since neither reports the setting.
     """
     waiting = pods.start(
         1, "waiting", [program("conveyor-sidecar")], CLUSTER_ENDPOINT=f"{ROUTERS}:50051"
@@ -97,7 +99,7 @@ async def test_a_sidecar_opens_itself_only_where_its_user_left_that_to_the_route
 
 @pytest.mark.parametrize("wildcard", WILDCARDS)
 def test_a_wildcard_means_both_families(wildcard: str) -> None:
-    """As it does for gRPC, whose port the others are beside."""
+    """A wildcard address listens on both IPv4 and IPv6, as it does in gRPC."""
     with network(1) as (host,):
 
         def reached() -> None:
@@ -112,7 +114,7 @@ def test_a_wildcard_means_both_families(wildcard: str) -> None:
 @pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_router_that_comes_back_under_another_address_is_found_at_once(pods: Pods) -> None:
-    """By the other routers, while packets to its former address are lost."""
+    """The other routers find a moved router while packets to its old address are dropped."""
     names = {f"router-{node}": node - 1 for node in (1, 2, 3)}
     pods.name(names)
     peers = {"CONVEYOR_PEERS": ",".join(f"{name}:50052" for name in names)}

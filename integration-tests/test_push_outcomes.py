@@ -32,7 +32,7 @@ spec:
 
 
 async def test_each_record_has_its_outcome_after_two_hops_and_a_fan_out(tmp_path: Path) -> None:
-    """Through `PushClient`, and through `conveyor push` with its exit codes."""
+    """`PushClient` and `conveyor push` both report the outcomes."""
     environment = {"HEARTBEAT_INTERVAL_SECS": "1", "CONVEYOR_DISCOVERY__INTERVAL_MS": "200"}
     async with deployed(tmp_path, routers=1, environment=environment) as running:
         cluster = running.cluster

@@ -1,4 +1,4 @@
-"""The commands against nodes in processes of their own, and what these leave on the disk."""
+"""The `conveyor-raft` commands, against node processes and their data directories."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ Run = Callable[..., Result]
 
 @pytest.fixture
 def run() -> Run:
-    """Call `conveyor-raft` with these words; `typed` is what a person enters."""
+    """Call `conveyor-raft` with the given arguments. `typed` is its standard input."""
 
     def call(*words: object, typed: str | None = None, code: int = 0) -> Result:
         result = CliRunner().invoke(cli, [str(word) for word in words], input=typed)
@@ -58,7 +58,7 @@ def data(result: Any) -> dict[str, Any]:
 
 
 def test_the_cluster_is_seen_whole_from_any_node(run: Any, processes: Any) -> None:
-    """One endpoint is enough; people get a table, programs JSON; a lost node is named."""
+    """One endpoint gives the whole cluster's status as a table or JSON, including lost nodes."""
     endpoint = processes.addresses[2]
     table = run("status", "-e", endpoint, "--events").stdout
     assert "3 of 3 voters respond, 1 more may fail" in table
@@ -102,7 +102,7 @@ def test_the_cluster_is_seen_whole_from_any_node(run: Any, processes: Any) -> No
 
 
 def run_any(run: Any, *words: str) -> str:
-    """The output, whatever the exit code."""
+    """Return a command's output, regardless of its exit code."""
     try:
         return str(run(*words).output)
     except AssertionError as error:
@@ -110,7 +110,7 @@ def run_any(run: Any, *words: str) -> str:
 
 
 def test_a_backup_travels_and_comes_back(run: Any, processes: Any, tmp_path: Path) -> None:
-    """Taken from any node, checked, listed, restored after a question, deleted."""
+    """A backup is taken from any node, verified, listed, restored after a prompt, and deleted."""
     endpoint, file = processes.addresses[1], tmp_path / "monday.backup"
     taken = data(run("backup", "-e", endpoint, file, "-o", "json"))
     assert taken["state"]["machine"] == "conveyor_raft.key_value"
@@ -152,7 +152,7 @@ def test_a_backup_travels_and_comes_back(run: Any, processes: Any, tmp_path: Pat
 
 
 def test_a_lost_majority_is_recovered(run: Any, processes: Any, tmp_path: Path) -> None:
-    """One survivor goes on alone with everything it has; a former member is refused."""
+    """One survivor continues alone with all its data, and a former member is rejected."""
     survivor = processes.folder / "1"
     busy = run("inspect", survivor, code=4)
     assert "in use by process" in busy.stderr
@@ -175,7 +175,7 @@ def test_a_lost_majority_is_recovered(run: Any, processes: Any, tmp_path: Path) 
     (node,) = seen["nodes"]
     assert (node["role"], node["generation"]) == ("leader", 2)
     assert seen["cluster_id"] != found["cluster_id"]
-    # A member of the former cluster comes back: it belongs to nobody's majority.
+    # A member of the old cluster returns, and does not count towards the quorum.
     processes.start(2)
     table = run_any(run, "status", "-e", processes.addresses[0])
     assert "1 of 1 voters respond" in table
@@ -183,7 +183,7 @@ def test_a_lost_majority_is_recovered(run: Any, processes: Any, tmp_path: Path) 
 
 
 def test_a_new_cluster_is_made_of_a_backup(run: Any, processes: Any, tmp_path: Path) -> None:
-    """Three directories from one file; the nodes agree at once, and go on."""
+    """Three directories restored from one backup form a working cluster."""
     file = tmp_path / "monday.backup"
     run("backup", "-e", processes.addresses[0], file)
     processes.stop()

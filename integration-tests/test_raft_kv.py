@@ -21,7 +21,7 @@ EXAMPLE = Path(__file__).parents[1] / "examples" / "raft_kv"
 
 
 class Store:
-    """Three servers, and what is asked of them."""
+    """Three server processes, and clients for them."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -53,7 +53,7 @@ class Store:
             return await process.wait()
 
     async def put(self, node_id: int, key: str, value: str) -> bool:
-        """Put by one node, follow it to the leader; tell whether it was acknowledged."""
+        """Put through one node, following redirects; return whether it was acknowledged."""
         with contextlib.suppress(aiohttp.ClientError, TimeoutError):
             url = f"http://{self.http[node_id - 1]}/keys/{key}"
             async with self.session.put(url, data=value.encode()) as response:
@@ -61,7 +61,7 @@ class Store:
         return False
 
     async def leader(self) -> int:
-        """Return who leads, in the words of the nodes themselves."""
+        """Return the ID of the node that reports being the leader."""
         async with asyncio.timeout(DEADLINE):
             while True:
                 for node_id in self.processes:
@@ -101,7 +101,7 @@ async def store(tmp_path: Path) -> AsyncIterator[Store]:
 
 
 async def test_nothing_acknowledged_is_lost_when_the_leader_is_killed(store: Store) -> None:
-    """kill -9 in the middle of many writes, and again of everybody: every 200 is still there."""
+    """Acknowledged writes survive `kill -9` of the leader, and then of all nodes."""
     leader = await store.leader()
     survivors = [node_id for node_id in (1, 2, 3) if node_id != leader]
     acknowledged: list[str] = []
@@ -133,7 +133,7 @@ async def test_nothing_acknowledged_is_lost_when_the_leader_is_killed(store: Sto
 
 
 async def until_read(store: Store, node_id: int, keys: list[str]) -> None:
-    """Read linearizably from one node, as soon as it can."""
+    """Check the keys with a linearizable read, as soon as the node can serve one."""
     async with asyncio.timeout(DEADLINE):
         while "error" in (found := await store.json(node_id, "/keys?limit=10000")) or not found:
             await asyncio.sleep(0.1)
@@ -141,7 +141,7 @@ async def until_read(store: Store, node_id: int, keys: list[str]) -> None:
 
 
 async def test_the_command_line_and_the_words_of_every_refusal(store: Store) -> None:
-    """By any node; conditions, ranges, times to live, watches; and what is wrong, in words."""
+    """The CLI supports conditions, ranges, TTLs and watches, and explains its errors."""
     await store.leader()
     assert await store.cli("put", "colour", "green") == (0, "{}\n", "")
     assert await store.cli("get", "colour") == (0, "green\n", "")
@@ -152,7 +152,7 @@ async def test_the_command_line_and_the_words_of_every_refusal(store: Store) -> 
     async with store.session.get(url, timeout=for_ever) as watch, asyncio.timeout(DEADLINE):
         assert (await store.cli("put", "lease/1", "me", "--absent", "--ttl-ms", "300"))[0] == 0
         while (await watch.content.readline()) != b'{"lease/1": null}\n':
-            pass  # it was there, perhaps unseen, and went by itself
+            pass  # The key may expire before the watch reports its value.
     assert await store.cli("list") == (0, '{"colour": "blue"}\n', "")
     code, out, _ = await store.cli("get", "shade")
     assert (code, out) == (1, '{"error": "key \'shade\' not found"}\n')
@@ -162,7 +162,7 @@ async def test_the_command_line_and_the_words_of_every_refusal(store: Store) -> 
 
 
 async def test_a_leader_that_is_told_to_stop_hands_over(store: Store) -> None:
-    """SIGTERM ends it with 0, and somebody else leads when it is gone."""
+    """On SIGTERM the leader transfers leadership and exits with code 0."""
     leader = await store.leader()
     assert await store.put(leader, "before", "x")
     assert await store.stop(leader, signal.SIGTERM) == 0
@@ -172,7 +172,7 @@ async def test_a_leader_that_is_told_to_stop_hands_over(store: Store) -> None:
 
 
 async def test_what_keeps_a_server_from_starting_is_said_in_one_line(store: Store) -> None:
-    """A directory that is in use: a sentence and a status, no traceback."""
+    """A data directory that is in use causes a one-line error, not a traceback."""
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, str(EXAMPLE / "server.py"), "--id", "1"),
         *("--data", str(store.folder / "1"), "--peers", f"1={free_addresses(1)[0]}"),

@@ -1,4 +1,4 @@
-"""What `deploy/` has, before a real API server: admission, RBAC, watches and TokenReview."""
+"""Test `deploy/` against a real API server: admission, RBAC, watches and TokenReview."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def api(tmp_path: Path) -> Iterator[Kubernetes]:
 
 
 def until(found: Callable[[], T], *watched: LocalProcess) -> T:
-    """Return what is found as soon as it is true."""
+    """Poll until `found` returns a true value, and return it."""
     deadline = time.monotonic() + 60
     while not (answer := found()):
         in_time = time.monotonic() < deadline and all(one.running for one in watched)
@@ -53,7 +53,7 @@ def until(found: Callable[[], T], *watched: LocalProcess) -> T:
 
 
 def pods(api: Kubernetes, label: str, count: int) -> list[Data]:
-    """Wait until so many with a label are admitted."""
+    """Wait until `count` pods with a label are admitted."""
     until(lambda: len(api.get("pods", "-A", "-l", label)["items"]) == count)
     return list(api.get("pods", "-A", "-l", label)["items"])
 
@@ -63,7 +63,7 @@ def conveyor(*words: str) -> str:
 
 
 def test_plain_manifests_and_the_pipelines_of_the_manual_are_taken(api: Kubernetes) -> None:
-    """Without a key that is dropped; who may edit a namespace may have pipelines there."""
+    """The API server keeps every key, and the `edit` role may create pipelines."""
     api.run("kubectl", "apply", "-f", f"{DEPLOY}/manifests/pipelines.yaml")
     api.run("kubectl", "apply", "-n", "conveyor", "-f", f"{DEPLOY}/manifests/routers.yaml")
     api.run("kubectl", "apply", "-f", f"{DEPLOY}/manifests/sidecar.yaml")
@@ -80,7 +80,7 @@ def test_plain_manifests_and_the_pipelines_of_the_manual_are_taken(api: Kubernet
 
 
 def test_the_chart_is_upgraded_and_removed(api: Kubernetes) -> None:
-    """Its authority stays; a controller of some namespaces has no rights in others."""
+    """The CA survives a reinstall, and a namespaced controller has no rights elsewhere."""
 
     def may(*words: str) -> bool:
         return api.tried("kubectl", "auth", "can-i", *words, CONTROLLER).returncode == 0
@@ -100,7 +100,7 @@ def test_the_chart_is_upgraded_and_removed(api: Kubernetes) -> None:
 
 
 def start_routers(api: Kubernetes, kubelet: Kubelet) -> tuple[str, Path]:
-    """Run the routers' pods until they are ready; return their endpoints, and one's data."""
+    """Run the routers' pods until ready; return their endpoints and one data directory."""
     routers = pods(api, "app.kubernetes.io/component=router", 3)
     at = [f"127.0.0.1:{port}" for port in free_ports(15)]
     started = []
@@ -126,7 +126,7 @@ def start_routers(api: Kubernetes, kubelet: Kubelet) -> tuple[str, Path]:
 def test_records_arrive(
     api: Kubernetes, tmp_path: Path, namespaces: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As in `kind.sh`: everybody has the token and the rights of his own pod, and no others."""
+    """As in `kind.sh`, records arrive with each process using only its own pod's token."""
     api.run(*INSTALL, REGISTRY, f"--set-json=controller.namespaces={namespaces}")
     with LocalCluster(tmp_path) as cluster:
         kubelet = Kubelet(api, cluster)

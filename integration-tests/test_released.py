@@ -1,4 +1,4 @@
-"""What each release has stored opens whole with today's packages, and its application goes on."""
+"""The current packages open each release's stored data and resume its application."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from conveyor_raft import RaftConfig, RaftNode, RouterStateMachine
 
 ROOT = Path(__file__).resolve().parents[1]
 MORE = 3
-"""Orders that have come since the release."""
+"""The number of orders added since the release."""
 
 pytestmark = [
     pytest.mark.asyncio,
@@ -36,7 +36,7 @@ def written(running: Shop) -> int:
 
 
 def lost_answers(answered: outputs.Answered) -> list[Break]:
-    """The metrics, pages and JSON keys of any release that today's processes do not have."""
+    """Return the metrics, endpoints and JSON keys of any release that are now missing."""
     source = ROOT / "packages" / "conveyor-raft" / "src" / "conveyor_raft"
     counted = set(Package(source).statistics())
     lost = [
@@ -50,9 +50,9 @@ def lost_answers(answered: outputs.Answered) -> list[Break]:
 
 
 async def test_a_cluster_goes_on_from_what_it_stored(data: Path, tmp_path: Path) -> None:
-    """The source is resumed, nothing is written twice, and dead letters can be sent again.
+    """The source resumes without duplicates, and old dead letters can be redriven.
 
-    Whoever watches the processes finds what was there before.
+    The release's metrics, endpoints and JSON keys are still available.
     """
     known = json.loads((data / stored.FACTS).read_text())
     stored.copied(data, tmp_path)

@@ -112,7 +112,7 @@ async def started(directory: Path) -> AsyncIterator[Shop]:
 
 
 async def test_renamed_stages_give_the_same_result(tmp_path: Path) -> None:
-    """With records in flight, over two renames, and with dead letters from before each."""
+    """Results are unchanged by two renames with records in flight and earlier dead letters."""
     (tmp_path / "broken").touch()
     async with started(tmp_path) as shop:
         second, third = "read clean tally store", "input clean number output"
@@ -170,7 +170,7 @@ async def test_renamed_stages_give_the_same_result(tmp_path: Path) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("options", [(), ("--document",)])
 async def test_a_checkpoint_is_restored_across_renames(tmp_path: Path, options: Any) -> None:
-    """It is taken after one rename and restored after another, which swaps two IDs."""
+    """The checkpoint is taken after one rename and restored after one that swaps two IDs."""
     async with started(tmp_path) as shop:
 
         async def paused() -> None:

@@ -150,7 +150,7 @@ def sink_writer(database, *name):
 
 
 def writers(home, query=""):
-    """Return a function for each user of S3. It writes, and returns the reason if it must wait."""
+    """Return a write function per S3 client, which returns the reason if it must wait."""
     url = f"s3://{BUCKET}/{home.name}/{{}}{query}".format
     return [
         control_writer(url("control")),

@@ -1,4 +1,4 @@
-"""What a running cluster holds, as tables: whole, or an error that names who is missing."""
+"""`conveyor scan` returns complete tables, or an error that names the missing nodes."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ async def test_all_that_a_cluster_holds_can_be_read_as_tables(tmp_path: Path) ->
 
 
 async def _one_away(running: Deployment) -> None:
-    """A sidecar that has died without a word."""
+    """Check scans after a sidecar has been killed."""
     away = running.cluster.processes["parcels-sidecar"]
     away.kill()
     refused = await scan(running, "ledgers", expect=4)

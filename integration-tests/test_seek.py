@@ -1,4 +1,4 @@
-"""`conveyor seek`: a source is read once more, and reads on where its records are gone."""
+"""`conveyor seek` rereads a source, or skips records that are no longer retained."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ spec: {source: numbers, sink: append}
 
 
 async def test_a_source_reads_on_where_it_is_told(tmp_path: Path) -> None:
-    """All of it again; the end of one partition; then what is left of one that forgot the rest."""
+    """A source seeks to the start, to an offset, and to the oldest retained record."""
     output, oldest = tmp_path / "written", tmp_path / "oldest"
     environment = {
         "NUMBERS_COUNT": str(COUNT),
@@ -76,8 +76,8 @@ async def test_a_source_reads_on_where_it_is_told(tmp_path: Path) -> None:
 
 FILES = ["a.csv", "b.csv", "c d.csv", "e.csv"]
 FORMS = {
-    # source: (the last position as it is shown, what is typed, how many files are before it,
-    #          what it cannot read)
+    # For each source: its last position as displayed, a position to seek to, the number of files
+    # before that position, and an invalid position.
     "names": ("e.csv", "b.csv", 2, None),
     "numbers": ("3", "1", 2, "b.csv"),
     "tokens": ("base64:YmUuY3N2", "base64:YmMgZC5jc3Y=", 3, "b.csv"),
@@ -86,7 +86,7 @@ FORMS = {
 
 
 async def test_positions_are_typed_as_the_source_gave_them(tmp_path: Path) -> None:
-    """And as `conveyor get positions` shows them. Each source reads on from there."""
+    """`seek` accepts positions in the form that `conveyor get positions` prints."""
     output = tmp_path / "written"
     environment = {"APPEND_OUTPUT": str(output), "HEARTBEAT_INTERVAL_SECS": "1"}
     async with deployed(tmp_path, routers=1, environment=environment) as running:
@@ -112,7 +112,7 @@ async def test_positions_are_typed_as_the_source_gave_them(tmp_path: Path) -> No
             output.unlink()
 
         async def conveyor(*arguments: str, expect: int = 0) -> str:
-            """The command in this process: many starts of it would take a minute."""
+            """Run the command in this process, because many start-ups would take a minute."""
             words = ["--endpoint", running.cluster.endpoints, *arguments]
             done = await asyncio.to_thread(CliRunner().invoke, cli, words)
             assert done.exit_code == expect, done.output

@@ -1,4 +1,4 @@
-"""Windows close while their source is silent, because a clock ticks; each once, whoever dies."""
+"""A clock closes the windows of an idle source exactly once, despite process kills."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ SERVICES = {"orders": ("orders",), "per-second": ("per_second", "ticks"), "total
 
 
 async def test_the_last_windows_of_a_silent_source_are_given_out_once(tmp_path: Path) -> None:
-    """The transform and its sidecar die when nothing comes any more but ticks."""
+    """The last windows are emitted once after the transform and its sidecar are killed."""
     path = tmp_path / "totals.sqlite"
     table = sqlite3.connect(path, timeout=30)
     with table:

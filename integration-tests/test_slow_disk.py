@@ -1,4 +1,4 @@
-"""One router's disk takes a second for each flush: the cluster goes on with the others."""
+"""The cluster keeps working while one router's disk takes a second per flush."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from harness.steady_flow import PIPELINE, SteadyFlow
 @pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_slow_disk_of_the_leader_is_named_and_costs_no_record(tmp_path: Path) -> None:
-    """What it is slow to write the two others have: they are a majority."""
+    """`doctor` reports the leader's slow disk, and the other two routers form a quorum."""
     library = slow_disk.build(tmp_path)
     if isinstance(library, str):
         pytest.skip(library)

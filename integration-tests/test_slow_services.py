@@ -1,4 +1,4 @@
-"""Slow services: each record is handled once, and instances share what there is."""
+"""Slow services handle each record once, and instances share the backlog."""
 
 import time
 from collections import Counter
@@ -53,14 +53,14 @@ async def written(
 
 @pytest.mark.parametrize("kind", ["sink", "tiring", "plain", "plain-tiring"])
 async def test_a_slow_handler_is_called_once_for_each_record(tmp_path: Path, kind: str) -> None:
-    """Though all that waits takes three times the time-out; also one that was quick at first."""
+    """No record is repeated when the backlog takes three timeouts, or the handler slows down."""
     ((numbers,), took) = await written(tmp_path, kind, count=250, seconds=0.04)
     assert Counter(numbers) == Counter(range(250))
     assert took < 20
 
 
 async def test_two_slow_instances_share_a_small_backlog(tmp_path: Path) -> None:
-    """About evenly, in about half of the time."""
+    """Two instances split the backlog about evenly and halve the time."""
     (one, other), took = await written(tmp_path, "sink", "sink", count=60, seconds=0.25)
     assert sorted(one + other) == list(range(60))
     assert 22 <= len(one) <= 38
@@ -68,14 +68,14 @@ async def test_two_slow_instances_share_a_small_backlog(tmp_path: Path) -> None:
 
 
 async def test_concurrency_says_how_many_handlers_run_at_once(tmp_path: Path) -> None:
-    """For a handler of single records, whatever the batch."""
+    """`concurrency` applies to a single-record handler regardless of the batch size."""
     ((numbers,), took) = await written(tmp_path, "concurrent", count=60, seconds=0.25)
     assert sorted(numbers) == list(range(60))
     assert took < 4
 
 
 async def test_a_broken_instance_costs_no_record(tmp_path: Path) -> None:
-    """The other one gets what it fails for; `status` and `why` name it."""
+    """The healthy instance gets the failed records, and `status` and `why` name the broken one."""
 
     async def named(running: Deployment) -> None:
         async def said() -> bool:

@@ -1,4 +1,4 @@
-"""What `nox -s soak` takes for growth, and its cluster for a short while."""
+"""The leak detection of `nox -s soak`, and a short run of its cluster."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ MINUTE = 60.0
 
 
 def grown(memory_at: list[float]) -> bool:
-    """Whether a process that took so many MiB, minute by minute, is said to grow."""
+    """Return whether per-minute memory samples in MiB are judged to be a leak."""
     samples = [(at * MINUTE, Footprint(mib, 20, 9, 1)) for at, mib in enumerate(memory_at)]
     (growth,) = [one for one in Series("it", 1, samples).growths(10 * MINUTE) if one.too_much] or [
         None
@@ -28,7 +28,7 @@ def grown(memory_at: list[float]) -> bool:
 
 
 def test_a_leak_is_growth_and_waves_are_none() -> None:
-    """What a process takes while it warms up is none either, nor a peak at the end."""
+    """Steady growth is a leak, but oscillation, warm-up and a final peak are not."""
     hour = range(60)
     assert grown([100 + 0.2 * minute for minute in hour])
     assert not grown([100 + 10 * math.sin(minute) for minute in hour])
@@ -37,11 +37,11 @@ def test_a_leak_is_growth_and_waves_are_none() -> None:
 
 
 def test_who_ends_while_he_is_looked_at_is_no_series(tmp_path: Path) -> None:
-    """A short life between two restarts must not spoil the account of an hour."""
+    """A process that exits while it is sampled does not produce a series."""
     process = LocalProcess("brief", [sys.executable, "-c", "input()"], tmp_path / "log")
     process.start()
     sampler = Sampler(tmp_path)
-    os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)  # ended, and nobody was told yet
+    os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)  # Wait for the exit without reaping.
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(LocalProcess, "running", True)
         sampler.sample([process])
@@ -53,7 +53,7 @@ def test_who_ends_while_he_is_looked_at_is_no_series(tmp_path: Path) -> None:
 @pytest.mark.asyncio
 @pytest.mark.timeout(300)
 async def test_everything_that_happens_in_a_soak_costs_no_record(tmp_path: Path) -> None:
-    """Each event once, one after the other."""
+    """No record is lost when each soak event happens once."""
     async with living(tmp_path) as life:
         happening = asyncio.create_task(life.go_on(pause_s=0.5))
         while sum(life.happened.values()) < 9 and not happening.done():

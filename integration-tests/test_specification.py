@@ -1,4 +1,4 @@
-"""Every name of the specification imports from where it says, and the binaries know their flags."""
+"""The specification's names are importable, and the programs have its flags."""
 
 from __future__ import annotations
 
@@ -83,13 +83,11 @@ SIDECAR_VARIABLES = {
     ("module", "name"), [(module, name) for module, names in NAMES.items() for name in names]
 )
 def test_names_import(module: str, name: str) -> None:
-    """A user who reads the specification finds each name."""
     assert hasattr(importlib.import_module(module), name)
 
 
 @pytest.mark.parametrize("module", MODULES)
 def test_modules_import(module: str) -> None:
-    """The sidecar is made of the modules that are named."""
     importlib.import_module(module)
 
 
@@ -100,7 +98,6 @@ def test_router_commands(command: str) -> None:
 
 
 def test_router_settings_have_the_documented_defaults() -> None:
-    """Sections, names and defaults of the configuration file."""
     config = importlib.import_module("conveyor_config")
     settings = config.load_settings(config.RouterSettings, environ={}, flags={"node_id": 1})
     assert str(settings.listen_addr) == "127.0.0.1:50051"

@@ -1,6 +1,6 @@
-"""An exactly-once stage gives no record to an instance with another database, such as a new one.
+"""An exactly-once stage sends no record to an instance with a different database.
 
-The transform numbers the records of each partition, so what it has forgotten shows in the sums.
+The transform numbers each partition's records, so lost state changes the sums.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class Counting:
         await wait_until(lambda: self.records() >= due, f"{due} records", timeout_seconds=60)
 
     async def lose_the_disk(self) -> str:
-        """Have the transform come back at once without its file; return what `why` says then."""
+        """Restart the transform without its database file, and return the output of `why`."""
         process = self.running.cluster.processes["count"]
         process.kill()
         (self.folder / "counts.sqlite").rename(self.folder / "lost.sqlite")
@@ -89,7 +89,7 @@ class Counting:
         return {part: int((self.folder / f"enough-{part}").read_text()) for part in "ab"}
 
     async def ends_right_from(self, starts: dict[str, int]) -> None:
-        """Let the source end: the table has each record from these offsets on once."""
+        """Stop the source, and check that the table has each record from `starts` on once."""
         for part, end in (await self.ends()).items():
             before, every = len(labelled(starts[part])), labelled(end)
             offsets, numbers = every[before:], range(before + 1, len(every) + 1)
@@ -123,7 +123,7 @@ async def counting(folder: Path) -> AsyncIterator[Counting]:
 
 
 async def test_a_second_database_is_left_out_and_the_first_may_come_back(tmp_path: Path) -> None:
-    """Also while the first is away. Its file comes back under a process that runs."""
+    """A second database is never used, and the first works again once its file is restored."""
     async with counting(tmp_path) as sums:
         running = sums.running
         elsewhere = {"COUNT_STATE": str(tmp_path / "others.sqlite")}
@@ -141,7 +141,7 @@ async def test_a_second_database_is_left_out_and_the_first_may_come_back(tmp_pat
 
 
 async def test_a_lost_state_waits_for_its_checkpoint(tmp_path: Path) -> None:
-    """No checkpoint is taken of the empty one, which would push out those that are good."""
+    """No checkpoint is taken of the empty state, because it would displace good ones."""
     async with counting(tmp_path) as sums:
         running = sums.running
         trigger = ["checkpoint", "trigger", "sums", "--to", f"{tmp_path}/saved/"]
@@ -160,7 +160,7 @@ async def test_a_lost_state_waits_for_its_checkpoint(tmp_path: Path) -> None:
 
 
 async def test_a_lost_state_is_made_anew_from_the_start(tmp_path: Path) -> None:
-    """The records that have waited for it do not count beside those that are read again."""
+    """Records that were waiting for the lost state are not counted in addition to reread ones."""
     async with counting(tmp_path) as sums:
         await sums.lose_the_disk()
         sums.empty_the_table()
@@ -169,7 +169,7 @@ async def test_a_lost_state_is_made_anew_from_the_start(tmp_path: Path) -> None:
 
 
 async def test_a_lost_state_is_abandoned(tmp_path: Path) -> None:
-    """The numbers begin anew, and no record is missing or written twice."""
+    """After `abandonDatabase`, numbering restarts and no record is lost or duplicated."""
     async with counting(tmp_path) as sums:
         told = await sums.lose_the_disk()
         (key,) = re.findall(r"abandonDatabase:\s+db-[0-9a-f]+", told)

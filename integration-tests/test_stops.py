@@ -1,7 +1,7 @@
-"""Services and sidecars as people stop them, in full flow: nothing is lost and nothing comes twice.
+"""Stopping services and sidecars gracefully under load loses and duplicates no record.
 
-The source has no stable offsets and the sinks are not idempotent: nobody could tell a record that
-is delivered again from a new one.
+The source has no stable offsets and the sinks are not idempotent, so nothing could deduplicate a
+redelivered record.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ WAYS = [
     ("append", "ctrl-c"),
 ]
 DOCKER_STOP_S = 10
-"""Who has not ended by then is killed by `docker stop`."""
+"""`docker stop` kills a process that has not exited by then."""
 PIPELINE = """
 apiVersion: conveyor/v1
 kind: Pipeline
@@ -62,7 +62,7 @@ class Rolling:
 
     @property
     def written(self) -> list[str]:
-        """What was written, in its order; one line for each delivery."""
+        """The written lines in order, one per delivery."""
         return self._output.read_text().splitlines() if self._output.exists() else []
 
     async def goes_on(self, records: int = 100) -> None:
@@ -73,7 +73,7 @@ class Rolling:
         )
 
     async def ended(self, *processes: LocalProcess) -> None:
-        """Wait until these have ended as they should."""
+        """Wait until the processes have exited with code 0."""
         for process in processes:
             await wait_until(
                 lambda it=process: not it.running,
@@ -83,7 +83,7 @@ class Rolling:
             assert process.exit_code == 0, process.tail()
 
     async def ends_well(self) -> None:
-        """End the source; every record must be there, and none twice; no log has a stack trace."""
+        """Stop the source, and check for lost records, duplicates and tracebacks."""
         self._enough.touch()
         await self.running.wait_for_phase("rolling", "Completed", timeout_seconds=90)
         rows = await self.running.checkpoints.get_positions("default/rolling")
@@ -104,9 +104,9 @@ async def rolling(
     stages: Mapping[str, Sequence[str]] = STAGES,
     pause_s: float = 0.2,
 ) -> AsyncIterator[Rolling]:
-    """A pipeline in full flow, with so many services and sidecars for each stage.
+    """Run a pipeline with `instances` services and sidecars per stage.
 
-    Each call takes `pause_s`, so that something is under way whenever a process is stopped.
+    Each call takes `pause_s`, so that records are in flight whenever a process is stopped.
     """
     environment = {
         "OPAQUE_ENOUGH": str(directory / "enough"),
@@ -154,7 +154,7 @@ def signalled(number: signal.Signals, *processes: LocalProcess, times: int = 1) 
 async def test_the_ways_to_stop_a_service_and_its_sidecar(
     tmp_path: Path, stages: Mapping[str, Sequence[str]]
 ) -> None:
-    """One after the other, both at once, Ctrl-C, and SIGTERM twice."""
+    """A service and its sidecar stop in either order, together, on Ctrl-C, or on two SIGTERMs."""
     async with rolling(tmp_path, stages=stages) as flow:
         for name, way in WAYS:
             service, sidecar = flow.processes[f"{name}-1"], flow.processes[f"{name}-1-sidecar"]

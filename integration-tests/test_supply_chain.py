@@ -1,4 +1,4 @@
-"""What code may call, what an import may do, and what a build makes: checked, not promised."""
+"""Supply-chain checks: banned calls, side effects of imports, and reproducible builds."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import re
 import shutil
 import subprocess
 import sys
-import tarfile  # noqa: TID251 - it is read, and nothing is unpacked
+import tarfile  # noqa: TID251 - archives are read, never extracted
 import time
 import tomllib
 from pathlib import Path
@@ -35,7 +35,7 @@ FORBIDDEN = {
     "assert data": "S101",
 }
 SECRET = re.compile(r"(^|_)(ticket|proof|secret|password|hmac)$")
-"""Names of what a caller must not learn by how long a comparison takes."""
+"""Matches the names of values that must be compared in constant time."""
 EACH_PACKAGE = [
     pytest.param(name, marks=() if name == "conveyor-config" else pytest.mark.long)
     for name in PACKAGES
@@ -66,7 +66,7 @@ os._exit(0 if sys.stdout.flush() is None else 1)
 
 
 def test_dangerous_calls_are_refused_where_callers_are_judged() -> None:
-    """By the linter, with the rules of this repository, in code that is shipped."""
+    """The repository's lint rules reject dangerous calls in the identity code."""
     modules = ("os", "pickle", "shutil", "subprocess", "yaml")
     header = [f"import {name}" for name in modules] + ["data = input()"]
     code = "\n".join([*header, *FORBIDDEN, ""])
@@ -95,7 +95,7 @@ def test_importing_reaches_nobody_and_starts_nothing() -> None:
 
 
 def compared_secrets(code: str) -> list[int]:
-    """Return the lines in which something that is called like a secret is compared as any value."""
+    """Return the lines that compare a secret-like name with `==` or `!=`."""
 
     def is_secret(node: ast.expr) -> bool:
         while isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute):
@@ -114,7 +114,7 @@ def compared_secrets(code: str) -> list[int]:
 
 
 def test_secrets_are_compared_in_constant_time() -> None:
-    """Tickets, proofs and the local token by `compare_digest`; join tokens and passes sign."""
+    """Tickets, proofs and the local token use `compare_digest`; other tokens use signatures."""
     assert compared_secrets("a.encode() == self.ticket.encode()\nself._proof(b) != c") == [1, 2]
     shipped = {path: path.read_text() for path in ROOT.glob("packages/*/src/**/*.py")}
     found = {
@@ -129,7 +129,7 @@ def test_secrets_are_compared_in_constant_time() -> None:
 
 
 def tracked(*folders: str) -> list[str]:
-    """Return the files that git has in some folders; skip the test where this is no checkout."""
+    """Return the tracked files in some directories, or skip the test outside a checkout."""
     listed = subprocess.run(
         ["git", "ls-files", "-z", *folders], cwd=ROOT, capture_output=True, text=True, check=False
     )
@@ -153,7 +153,7 @@ def built(source: Path, kind: str, folder: Path) -> Path:
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("package", EACH_PACKAGE)
 def test_a_wheel_is_the_same_whoever_builds_it(tmp_path: Path, package: str) -> None:
-    """Elsewhere, later, and with other rights: the same bytes. It is the one for any platform."""
+    """The pure-Python wheel is identical across build paths, file times and permissions."""
     sums = set()
     for place, mode in (("one", 0o644), ("another", 0o600)):
         source = tmp_path / place / "packages" / package
@@ -172,7 +172,7 @@ def test_a_wheel_is_the_same_whoever_builds_it(tmp_path: Path, package: str) -> 
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("package", PACKAGES)
 def test_a_source_archive_has_what_git_has(tmp_path: Path, package: str) -> None:
-    """Byte by byte, and nothing else but what describes it; a file that git lacks fails this."""
+    """The sdist contains exactly the tracked files, byte for byte, plus its metadata."""
     folder = f"packages/{package}/"
     own = {name.removeprefix(folder): ROOT / name for name in tracked(folder)}
     shared = {name: ROOT / name for name in tracked("proto", ".gitignore")}
@@ -209,7 +209,7 @@ def locked() -> dict[str, dict[str, Any]]:
 def test_the_bill_of_materials_names_what_a_package_brings(
     noxfile: ModuleType, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, package: str
 ) -> None:
-    """All that the lock leads to from it, in versions of the lock, and no tool of development."""
+    """The SBOM lists all locked dependencies with their versions, and no development tools."""
     monkeypatch.setattr(noxfile, "ROOT", tmp_path)
     session = SimpleNamespace(
         run=lambda *words, **_: subprocess.run(words, cwd=ROOT, check=True, capture_output=True)
@@ -232,7 +232,7 @@ def test_the_bill_of_materials_names_what_a_package_brings(
 
 
 def test_what_is_locked_is_installed_from_wheels_with_their_hashes(noxfile: ModuleType) -> None:
-    """By one command for all sessions; so every such package has to have wheels."""
+    """All sessions use one install command, so every locked package must have wheels."""
     assert "--require-hashes --only-binary :all:" in " ".join(noxfile.INSTALL_LOCKED)
     assert (ROOT / "noxfile.py").read_text().count("--require-hashes") == 1
     foreign = [one for one in locked().values() if "registry" in one["source"]]
@@ -240,7 +240,7 @@ def test_what_is_locked_is_installed_from_wheels_with_their_hashes(noxfile: Modu
 
 
 def test_everything_that_is_locked_has_a_hash() -> None:
-    """So that an installation can demand it."""
+    """Installing with `--require-hashes` needs a hash for every locked file."""
     lock = tomllib.loads((ROOT / "uv.lock").read_text())
     foreign = [one for one in lock["package"] if "registry" in one["source"]]
     assert len(foreign) > 50

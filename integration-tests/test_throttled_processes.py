@@ -26,7 +26,7 @@ spec: {source: numbers, steps: [passed], sink: stored}
 async def test_throttled_services_stay_and_no_record_is_duplicated(
     tmp_path: Path, throttle
 ) -> None:
-    """They are discovered, the pipeline and a redrive complete, and a dead one is withdrawn."""
+    """Throttled services complete a pipeline and a redrive, and only a dead one is withdrawn."""
     output, fixed = tmp_path / "output", tmp_path / "fixed"
     environment = {
         "OUTPUT": str(output),

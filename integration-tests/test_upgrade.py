@@ -1,7 +1,7 @@
-"""A cluster of the first release becomes one of today, and goes back, while records flow.
+"""Upgrade a cluster from the first release and roll it back, while records flow.
 
-Router by router, then sidecar by sidecar, as `docs/upgrades.md` says. Of the services two have the
-SDK of that release to the end: an upgrade of the cluster asks nothing of those who wrote them.
+Routers and then sidecars are replaced one at a time, as in `docs/upgrades.md`. Two services keep
+the first release's SDK throughout, because a cluster upgrade must not require changes to services.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def first_release() -> Earlier:
 
 
 async def replaced(process: LocalProcess, path: str) -> None:
-    """Let a process end as an operator would, and start another program in its place."""
+    """Stop a process gracefully, and start another program in its place."""
     process.terminate()
     await wait_until(lambda: not process.running, f"{process.name} to end")
     assert process.exit_code == 0, process.tail()
@@ -72,14 +72,14 @@ async def replaced(process: LocalProcess, path: str) -> None:
 
 
 async def upgrade_and_return(directory: Path, moved: Sequence[str]) -> None:
-    """Replace all routers and the sidecars beside `moved`, twice; count what arrives."""
+    """Upgrade and roll back all routers and the sidecars of `moved`; check the output."""
     released = first_release()
     output, enough = directory / "written", directory / "enough"
     environment = {
         "OPAQUE_ENOUGH": str(enough),
         "APPEND_OUTPUT": str(output),
         "HEARTBEAT_INTERVAL_SECS": "1",
-        # So few that routers start with snapshots of the other release, and send them to it.
+        # A small interval makes routers load and exchange snapshots across releases.
         "CONVEYOR_CLUSTER__SNAPSHOT_INTERVAL": "50",
     }
 
@@ -99,7 +99,7 @@ async def upgrade_and_return(directory: Path, moved: Sequence[str]) -> None:
         await running.apply_documents(PIPELINE)
 
         async def flows() -> None:
-            """Wait until more records arrive than were on their way."""
+            """Wait until more records arrive than were in flight."""
             seen = len(written())
             await wait_until(
                 lambda: len(written()) > seen + 200,
@@ -113,7 +113,7 @@ async def upgrade_and_return(directory: Path, moved: Sequence[str]) -> None:
             for router in running.routers:
                 await replaced(router, path("conveyor-router"))
                 await running.caught_up(router)
-                if router is running.routers[0]:  # While routers of both releases are there.
+                if router is running.routers[0]:  # The cluster now has mixed releases.
                     await running.admin.apply(large_documents())
             for name in moved:
                 sidecar = running.cluster.processes[f"{name}-sidecar"]
@@ -137,7 +137,7 @@ async def upgrade_and_return(directory: Path, moved: Sequence[str]) -> None:
 @pytest.mark.long
 @pytest.mark.timeout(300)
 async def test_routers_are_upgraded_and_go_back(tmp_path: Path) -> None:
-    """With one sidecar, so that both ends of a lane are of both releases."""
+    """Only one sidecar is upgraded, so lanes connect different releases in both directions."""
     await upgrade_and_return(tmp_path, ["label"])
 
 

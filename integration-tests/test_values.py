@@ -38,7 +38,7 @@ def written(directory):
 
 @pytest.mark.asyncio
 async def test_values_arrive_with_their_types(tmp_path: Path) -> None:
-    """From a CSV source, a pandas source and `conveyor push` into Parquet and gzip objects."""
+    """Types survive from CSV, pandas and `conveyor push` into Parquet and gzip objects."""
     (tmp_path / "report.csv").write_text(REPORT)
     environment = {"VALUES_DIRECTORY": str(tmp_path), "HEARTBEAT_INTERVAL_SECS": "0.5"}
     async with deployed(tmp_path, routers=1, environment=environment) as running:

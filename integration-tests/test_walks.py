@@ -1,4 +1,4 @@
-"""The two walks of ARCHITECTURE.md, as traces show them, compared with checked-in transcripts."""
+"""Traces of the two walkthroughs in ARCHITECTURE.md match the checked-in transcripts."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def compare(name: str, lines: list[str], rewrite: bool) -> None:
 
 @pytest.mark.long
 async def test_one_trace_tells_each_walk(tmp_path: Path, rewrite: bool) -> None:
-    """A batch from source to sink and a command to its assignment are one trace each."""
+    """A batch from source to sink, and a command up to its assignment, each form one trace."""
     async with TraceReceiver() as receiver:
         environment = {
             "OTEL_EXPORTER_OTLP_ENDPOINT": receiver.endpoint,

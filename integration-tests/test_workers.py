@@ -1,4 +1,4 @@
-"""A sidecar of several processes moves the records of one pipeline, and loses none of them."""
+"""A sidecar with several worker processes loses no records."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ async def partitions_by_sidecar(admin: RouterAdminClient) -> Counter[str]:
 
 @pytest.mark.long
 async def test_three_processes_share_the_services_beside_them(tmp_path: Path) -> None:
-    """They share partitions, one that is killed comes back, and the stop is as clean as ever."""
+    """Workers share the partitions, a killed worker is restarted, and the sidecar stops cleanly."""
     output, enough = tmp_path / "written", tmp_path / "enough"
     environment = {
         "OPAQUE_ENOUGH": str(enough),
