@@ -1,4 +1,4 @@
-"""What is agreed gets into the state entry by entry, or the node ends."""
+"""Committed entries are applied one by one, or the node stops."""
 
 from __future__ import annotations
 
@@ -28,8 +28,9 @@ def frame_of(machine: SessionLayer[Any, Any, Any], *keys: str) -> Frame:
 async def test_no_entry_is_skipped_because_nobody_waits_for_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Each has somebody who waits, or none has: anything else is a fault of this node."""
-    monkeypatch.setattr(applier_module, "_SLICE_SECONDS", 60.0)  # however busy the machine is
+    """Either every entry of a batch has a waiter or none has; a mix violates an invariant."""
+    # This holds however busy the machine is.
+    monkeypatch.setattr(applier_module, "_SLICE_SECONDS", 60.0)
     machine = SessionLayer(KeyValueStateMachine())
     done: list[Any] = []
     for waiting in (0, 3, 2):

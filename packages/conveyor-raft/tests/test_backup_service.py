@@ -1,4 +1,4 @@
-"""Backups of real clusters over real gRPC: taken anywhere, restored by all nodes or by none."""
+"""Backups of real clusters over gRPC: taken on any node, restored on all nodes or none."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def free_addresses(count: int) -> list[str]:
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Cluster:
-    """Start nodes with files and ports; yields the leader and the others."""
+    """Return a context manager that starts nodes, and yields the leader and the followers."""
 
     @asynccontextmanager
     async def started(
@@ -96,7 +96,7 @@ async def states(*nodes: Node) -> list[dict[str, bytes]]:
 async def test_a_backup_of_a_follower_is_restored_by_everybody(
     cluster: Cluster, tmp_path: Path
 ) -> None:
-    """Taken hot from a follower, carried through a file, restored through the leader."""
+    """A follower's online backup can be downloaded, and restored through the leader."""
     async with cluster() as (leader, others):
         for number in range(20):
             await leader.propose(put(f"k{number}", b"before"))
@@ -127,7 +127,7 @@ async def test_a_backup_of_a_follower_is_restored_by_everybody(
 
 
 async def test_a_node_that_was_away_restores_when_it_comes_back(tmp_path: Path) -> None:
-    """The restoration is in the log; a restart finds the generation again."""
+    """A restore is in the log, so a returning or restarted node applies it too."""
     addresses = free_addresses(3)
 
     def node(node_id: int) -> Node:
@@ -165,7 +165,7 @@ async def test_a_node_that_was_away_restores_when_it_comes_back(tmp_path: Path) 
 async def test_a_new_cluster_takes_the_state_of_a_lost_one(
     cluster: Cluster, tmp_path: Path
 ) -> None:
-    """Another cluster, with a short log: the state comes, indexes and sessions do not go back."""
+    """A backup restores into a new cluster without reusing indexes or session IDs."""
     async with cluster(1, name="old") as (old, _):
         for number in range(30):
             await old.propose(put(f"k{number}", b"1"))
@@ -191,7 +191,7 @@ async def test_a_new_cluster_takes_the_state_of_a_lost_one(
 
 
 async def test_only_the_leader_restores_and_says_who_that_is(cluster: Cluster) -> None:
-    """A follower refuses, with the leader's address, and nothing has changed."""
+    """A follower rejects a restore with the leader's address, and changes nothing."""
     async with cluster() as (leader, others):
         await leader.propose(put("a", b"1"))
         async with RemoteNode(others[0].address) as remote:
@@ -204,7 +204,7 @@ async def test_only_the_leader_restores_and_says_who_that_is(cluster: Cluster) -
 
 
 class Counter:
-    """Another state machine."""
+    """A state machine of another type."""
 
     machine_name = "test.counter"
 
@@ -224,7 +224,7 @@ class Counter:
 
 
 async def refused_by(node: Node, path: Path) -> Exception:
-    """Upload and restore; return the refusal, after which nothing has changed."""
+    """Upload and restore a backup, check that nothing changed, and return the error."""
     before = dict(await node.state()) if not isinstance(node.machine, Counter) else 0
     async with RemoteNode(node.address) as remote:
         try:
@@ -239,7 +239,7 @@ async def refused_by(node: Node, path: Path) -> Exception:
 
 
 def rewritten(backup: BackupFile, path: Path, state: bytes, **changes: Any) -> Path:
-    """Write the backup of another world: the digests are right, the content is not."""
+    """Write a backup with other content and valid digests."""
     header = backup.header
     header = header.model_copy(
         update={
@@ -252,7 +252,7 @@ def rewritten(backup: BackupFile, path: Path, state: bytes, **changes: Any) -> P
 
 
 async def test_what_cannot_become_the_state_is_refused(cluster: Cluster, tmp_path: Path) -> None:
-    """Another machine, a newer version, a state that the machine cannot take."""
+    """A backup of another machine or a newer version, or with an invalid state, is rejected."""
     async with cluster(1) as (node, _):
         await node.propose(put("a", b"1"))
         backup = await Backups(node).create()
@@ -279,7 +279,7 @@ async def test_what_cannot_become_the_state_is_refused(cluster: Cluster, tmp_pat
 
 
 async def test_damage_is_noticed_wherever_it_happens(cluster: Cluster, tmp_path: Path) -> None:
-    """Before the upload, on the way, at rest: a clear refusal, and nothing is kept or changed."""
+    """Corruption before, during or after an upload is rejected, and changes nothing."""
     async with cluster(1) as (node, _):
         await node.propose(put("a", b"x" * 10_000))
         async with RemoteNode(node.address) as remote:
@@ -289,7 +289,7 @@ async def test_damage_is_noticed_wherever_it_happens(cluster: Cluster, tmp_path:
             (tmp_path / "cut").write_bytes(data[:-1])
             with pytest.raises(BackupDamaged, match="truncated"):
                 await remote.upload_backup(tmp_path / "cut")
-            # What a broken client sends.
+            # Send what a faulty client would.
             async with grpc.aio.insecure_channel(node.address) as channel:
                 stub = backup_pb2_grpc.BackupServiceStub(channel)
 
@@ -317,7 +317,7 @@ async def test_damage_is_noticed_wherever_it_happens(cluster: Cluster, tmp_path:
                     assert said in (error.details() or "")
             kept = node.config.data_dir / "backups"
             assert [path.name for path in kept.iterdir()] == [f"{info.snapshot_id}.backup"]
-            # At rest.
+            # Corrupt the stored file.
             (kept / f"{info.snapshot_id}.backup").write_bytes(changed)
             with pytest.raises(BackupDamaged, match="digest does not match"):
                 await remote.restore_backup(info.snapshot_id)
@@ -356,7 +356,7 @@ def BackupStoreWithoutRoom(directory: Path) -> Any:
 
 
 async def test_a_backup_without_a_leader_must_be_wanted(cluster: Cluster) -> None:
-    """A survivor does not pretend to have everything, and gives what it has when asked to."""
+    """Without a leader, a node takes a backup only with `allow_stale`."""
     async with cluster(3) as (leader, others):
         await leader.propose(put("a", b"1"))
         await all_applied(leader, others)
@@ -371,7 +371,7 @@ async def test_a_backup_without_a_leader_must_be_wanted(cluster: Cluster) -> Non
 
 
 async def test_large_states_travel_in_pieces(cluster: Cluster, tmp_path: Path) -> None:
-    """Many messages, many entries; the payload limit of the log holds."""
+    """A large state is split into messages and entries within the log's payload limit."""
     blob = b"".join(number.to_bytes(4, "little") for number in range(100_000))
     async with cluster(1, max_payload_bytes=64 * 1024) as (node, _):
         for at in range(0, len(blob), 50_000):
@@ -389,7 +389,7 @@ async def test_large_states_travel_in_pieces(cluster: Cluster, tmp_path: Path) -
 
 
 async def test_metadata_says_what_a_backup_would_be(cluster: Cluster) -> None:
-    """Without taking one."""
+    """The metadata describes the state without taking a backup."""
     async with cluster(1) as (node, _):
         await node.propose(put("a", b"1"))
         async with RemoteNode(node.address) as remote:
@@ -401,14 +401,14 @@ async def test_metadata_says_what_a_backup_would_be(cluster: Cluster) -> None:
 
 
 async def test_any_server_can_offer_it() -> None:
-    """A node in memory has no directory of its own; `BackupServiceImpl` takes one."""
+    """`BackupServiceImpl` needs an explicit directory for an in-memory node."""
     async with memory_cluster(1, KeyValueStateMachine) as (node,):
         with pytest.raises(ValueError, match="needs an explicit backup directory"):
             BackupServiceImpl(node)
 
 
 async def test_any_server_can_serve_backups(tmp_path: Path) -> None:
-    """Beside an application's own services, on its own port."""
+    """The backup service can be added to an application's own gRPC server."""
     async with memory_cluster(1, KeyValueStateMachine) as (node,):
         await node.propose(put("a", b"1"))
         server = grpc.aio.server()
@@ -428,7 +428,7 @@ async def test_any_server_can_serve_backups(tmp_path: Path) -> None:
 
 
 async def test_who_may_not_upload_is_told_why(tmp_path: Path) -> None:
-    """A stream that ends while its sender writes would look like a fault of gRPC."""
+    """A rejected upload gets its real status, even if the sender is still writing."""
 
     def nobody(context: Any) -> None:
         raise ValueError("nobody knows you")
@@ -455,7 +455,7 @@ async def test_who_may_not_upload_is_told_why(tmp_path: Path) -> None:
 async def test_operators_need_a_certificate_where_nodes_have_one(
     cluster: Cluster, tmp_path: Path
 ) -> None:
-    """Any node's will do; none, or another authority's, is refused."""
+    """Any node certificate of the cluster is accepted; none, or one of another CA, is not."""
     authority = Authority()
     async with cluster(1, tls=authority) as (node, _):
         await node.propose(put("a", b"1"))
@@ -473,7 +473,7 @@ async def test_operators_need_a_certificate_where_nodes_have_one(
 
 
 async def test_restoring_goes_on_beside_traffic(cluster: Cluster) -> None:
-    """Commands are agreed before and after; whoever proposes meanwhile gets an honest answer."""
+    """Proposals succeed during a restore, and all nodes end with the same state."""
     async with cluster() as (leader, others):
         await leader.propose(put("a", b"1"))
         backup = await Backups(leader).create()

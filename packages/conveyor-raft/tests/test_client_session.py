@@ -1,4 +1,4 @@
-"""Sessions from the client's side: against a fake node that fails on purpose, and real clusters."""
+"""Client sessions, against a scripted fake node and against real clusters."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ CAS = KeyValueCommand.compare_and_set("a", None, b"1")
 
 
 class Answers:
-    """A node that answers what it is told; the requests that it got are in `requests`."""
+    """A fake node that returns scripted responses, and records its `requests`."""
 
     def __init__(self, *answers):
         self.answers = list(answers)
@@ -55,7 +55,7 @@ class Answers:
 @pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_an_unknown_outcome_is_tried_again_under_the_same_number():
-    """And so is what was refused by a node that may accept it soon."""
+    """Unknown outcomes and transient rejections are retried under the same number."""
     node = Answers(UnknownOutcome("lost"), NotLeader(), Busy("later"), "done")
     assert await node.session().propose("x") == "done"
     assert node.requests == [InSession(7, 1, 0, "x")] * 4
@@ -63,7 +63,7 @@ async def test_an_unknown_outcome_is_tried_again_under_the_same_number():
 
 @pytest.mark.asyncio
 async def test_what_was_answered_is_acknowledged_with_the_next_command():
-    """In whatever order the answers come; a refusal is an answer."""
+    """Each command acknowledges the earlier responses, including rejections."""
     node = Answers("first", CommandRejected("no", "no"), "third")
     session = node.session()
     await session.propose("x")
@@ -77,7 +77,7 @@ async def test_what_was_answered_is_acknowledged_with_the_next_command():
 
 @pytest.mark.asyncio
 async def test_without_an_answer_in_time_the_number_is_told():
-    """It may be proposed again under that number, which is not acknowledged meanwhile."""
+    """After a timeout the error has the command's number, which stays open for a retry."""
     node = Answers(UnknownOutcome("lost"))
     session = node.session(timeout=0.01)
     with pytest.raises(UnknownInSession, match=r"lost.*number 1") as unknown:
@@ -93,7 +93,7 @@ async def test_without_an_answer_in_time_the_number_is_told():
 @pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_a_later_refusal_does_not_hide_an_unknown_outcome():
-    """The first attempt may have taken effect, whatever the second one was told."""
+    """A later rejection does not hide that the first attempt may have taken effect."""
     node = Answers(UnknownOutcome("lost"), NotLeader(2, "b:1", "b:2", 5))
     with pytest.raises(UnknownInSession, match=r"lost.*node 2 at b:2"):
         await node.session().propose("x")
@@ -102,7 +102,7 @@ async def test_a_later_refusal_does_not_hide_an_unknown_outcome():
 @pytest.mark.asyncio
 @pytest.mark.parametrize("refusal", [NotLeader(2, "b:1", "b:2", 5), PayloadTooLarge(9, 8)])
 async def test_a_sure_refusal_is_raised_at_once_and_leaves_no_gap(refusal):
-    """Its number will not be used again, so it does not hold back the acknowledgements."""
+    """A definite rejection is raised at once, and does not hold back the acknowledgements."""
     node = Answers(refusal, "done")
     session = node.session()
     with pytest.raises(type(refusal)):
@@ -114,7 +114,7 @@ async def test_a_sure_refusal_is_raised_at_once_and_leaves_no_gap(refusal):
 @pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_a_refusal_that_stays_is_raised_in_the_end():
-    """A node without a leader for longer than the time-out; nothing was unknown."""
+    """`NotLeader` is raised if the node has no leader for the whole timeout."""
     node = Answers(NotLeader())
     with pytest.raises(NotLeader):
         await node.session(timeout=0.05).propose("x")
@@ -122,7 +122,7 @@ async def test_a_refusal_that_stays_is_raised_in_the_end():
 
 @pytest.mark.asyncio
 async def test_an_expired_session_is_said_and_not_tried_again():
-    """One request, one error: nothing else was asked, so nothing was applied."""
+    """`SessionExpired` is raised without a retry, and means that nothing was applied."""
     node = Answers(SessionExpired(7))
     with pytest.raises(SessionExpired, match="was not applied"):
         await node.session().propose("x")
@@ -132,7 +132,7 @@ async def test_an_expired_session_is_said_and_not_tried_again():
 @pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_a_session_that_expired_between_two_attempts_leaves_the_outcome_unknown():
-    """Within one call, from call to call, and when the session was taken over in between."""
+    """Expiry leaves an outcome unknown within a call, across calls, and after a resume."""
     node = Answers(UnknownOutcome("lost"), SessionExpired(7))
     with pytest.raises(UnknownOutcome, match=r"lost; the session has since expired") as within_one:
         await node.session().propose("x")
@@ -156,7 +156,7 @@ async def test_a_session_that_expired_between_two_attempts_leaves_the_outcome_un
 
 @pytest.mark.asyncio
 async def test_a_refusal_does_not_hide_the_attempt_of_an_earlier_call():
-    """The other node leads; the command may have taken effect all the same."""
+    """A rejected retry does not hide that an earlier call may have taken effect."""
     node = Answers(UnknownOutcome("lost"))
     session = node.session(timeout=0.01)
     with pytest.raises(UnknownInSession) as unknown:
@@ -169,7 +169,7 @@ async def test_a_refusal_does_not_hide_the_attempt_of_an_earlier_call():
 @pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_a_call_that_is_cancelled_leaves_its_outcome_unknown():
-    """With a number of the caller's; a number that nobody knows is given up."""
+    """A cancelled call keeps a number that the caller chose, and releases an implicit one."""
     node = Answers("done")
     session = node.session()
 
@@ -192,7 +192,7 @@ async def test_a_call_that_is_cancelled_leaves_its_outcome_unknown():
 
 @pytest.mark.asyncio
 async def test_a_clock_that_jumps_ends_no_session(monkeypatch):
-    """An hour ahead and an hour behind: for a session, and a key with a time to live, a moment."""
+    """Clock jumps of an hour expire neither a session nor a key with a TTL."""
     clock = time.time_ns
     async with RaftNode(RaftConfig(node_id=1), KeyValueStateMachine()) as node:
         await node.propose(KeyValueCommand.put("short", b"1", ttl_ms=60_000))
@@ -204,7 +204,7 @@ async def test_a_clock_that_jumps_ends_no_session(monkeypatch):
 
 
 class Opaque:
-    """A list of all commands; its results are no plain values."""
+    """A machine that lists all commands, and returns results that cannot be stored."""
 
     def __init__(self):
         self.state = []
@@ -222,7 +222,7 @@ class Opaque:
 
 @pytest.mark.asyncio
 async def test_a_result_that_was_not_kept_is_no_refusal():
-    """The command took effect; asked again, the session says that, and not what it returned."""
+    """A retry of a command whose result was not stored reports that it was applied."""
     async with RaftNode(RaftConfig(node_id=1), Opaque()) as node, node.session() as session:
         number = session.number()
         assert type(await session.propose("x", number=number)) is object
@@ -234,7 +234,7 @@ async def test_a_result_that_was_not_kept_is_no_refusal():
 
 @pytest.mark.asyncio
 async def test_a_full_session_acknowledges_nothing():
-    """The command was not applied; its number stays open."""
+    """A full session does not apply the command, and its number stays open."""
     node = Answers(CommandRejected("session_full", "full"))
     session = node.session()
     with pytest.raises(CommandRejected, match="full"):
@@ -244,7 +244,7 @@ async def test_a_full_session_acknowledges_nothing():
 
 @pytest.mark.asyncio
 async def test_the_number_of_unanswered_commands_is_bounded():
-    """Giving one up makes room."""
+    """Giving up a number makes room for another."""
     session = Answers("done").session()
     for _ in range(UNANSWERED_MAX):
         session.number()
@@ -256,10 +256,10 @@ async def test_the_number_of_unanswered_commands_is_bounded():
 
 @pytest.mark.asyncio
 async def test_a_session_on_a_node_opens_applies_once_and_closes():
-    """The whole way, with a cluster of one."""
+    """A session works end to end on a single-node cluster."""
     async with RaftNode(RaftConfig(node_id=1), KeyValueStateMachine()) as node:
         async with node.session(ttl=5) as session:
-            assert session.session_id == 3  # the index of its entry
+            assert session.session_id == 3  # The session ID is the index of its entry.
             number = session.number()
             first = await session.propose(CAS, number=number)
             assert first == KeyValueResult(True, None)
@@ -270,9 +270,10 @@ async def test_a_session_on_a_node_opens_applies_once_and_closes():
 
 @pytest.mark.asyncio
 async def test_a_command_is_asked_for_again_on_the_next_leader():
-    """The first leader is cut off after the command was replicated; the second one has its result.
+    """After a failover, a retry under the same number returns the original result.
 
-    Proposed again under its number, the compare-and-set still says that it changed the key.
+    The first leader is partitioned after the command is replicated. The repeated compare-and-set
+    still reports that it changed the key.
     """
     network = MemoryNetwork()
     async with memory_cluster(3, KeyValueStateMachine, network=network) as nodes:
@@ -280,7 +281,7 @@ async def test_a_command_is_asked_for_again_on_the_next_leader():
         async with first.session() as session:
             number = session.number()
             assert (await session.propose(CAS, number=number)).changed
-            # As if the answer had been lost: the number is asked for again, elsewhere.
+            # Simulate a lost response, by retrying the number on another node.
             token = SessionToken(session.session_id, number + 1, 0)
             session.detach()
         network.cut_off(f"memory:{first.node_id}")
@@ -295,7 +296,7 @@ async def test_a_command_is_asked_for_again_on_the_next_leader():
 
 @pytest.mark.asyncio
 async def test_sessions_survive_a_restart_from_a_snapshot(tmp_path):
-    """The table of sessions is in it."""
+    """A snapshot contains the session table."""
     config = RaftConfig(
         node_id=1, data_dir=tmp_path, snapshot_interval_entries=5, snapshot_trailing_entries=0
     )
@@ -318,7 +319,7 @@ async def test_sessions_survive_a_restart_from_a_snapshot(tmp_path):
 @pytest.mark.asyncio
 @pytest.mark.parametrize("ttl", [-1, 0, 1e9, float("inf")])
 async def test_a_time_that_no_session_can_have_is_refused(ttl):
-    """Whoever wants one for ever reads how long it may be."""
+    """An invalid TTL is rejected with the allowed range."""
     async with RaftNode(RaftConfig(node_id=1), KeyValueStateMachine()) as node:
         with pytest.raises(ValueError, match=r"0.1 to 86400 s"):
             async with node.session(ttl=ttl):
@@ -326,7 +327,7 @@ async def test_a_time_that_no_session_can_have_is_refused(ttl):
 
 
 def test_a_layer_shows_the_state_of_the_machine():
-    """Whoever reads sees what the user's machine holds."""
+    """The session layer exposes the state of the user's machine."""
     layer = SessionLayer(KeyValueStateMachine())
     layer.apply(Entry(1, 1, 1, PUT))
     assert layer.state == {"a": b"1"}

@@ -1,4 +1,4 @@
-"""The settings: defaults of the specification, and every refusal says what to change."""
+"""The settings have the specification's defaults, and each error says what to change."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from conveyor_raft import RaftConfig
 
 
 def test_the_four_fields_of_the_specification_have_their_defaults() -> None:
-    """150 to 300 ms, a heartbeat each 50."""
+    """The election timeout defaults to 150 to 300 ms, and the heartbeat interval to 50 ms."""
     config = RaftConfig(node_id=1)
     assert (config.election_timeout_min_ms, config.election_timeout_max_ms) == (150, 300)
     assert config.heartbeat_interval_ms == 50
@@ -39,13 +39,13 @@ def test_the_core_gets_every_number_it_knows() -> None:
     ],
 )
 def test_what_cannot_work_is_refused(fields: dict[str, Any], match: str) -> None:
-    """With a reason."""
+    """An invalid configuration is rejected with a reason."""
     with pytest.raises(ValidationError, match=match):
         RaftConfig(**{"node_id": 1, **fields})
 
 
 def test_a_wildcard_with_an_address_to_tell_is_fine() -> None:
-    """Peers are told the advertised one."""
+    """A wildcard listen address is valid with an advertise address."""
     config = RaftConfig(node_id=1, listen_address="0.0.0.0:1", advertise_address="db1:1")
     assert config.advertise_address == "db1:1"
 
@@ -53,7 +53,7 @@ def test_a_wildcard_with_an_address_to_tell_is_fine() -> None:
 def test_a_path_may_begin_with_the_home_folder(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What comes from a file has seen no shell."""
+    """`~` is expanded, because no shell does that for a settings file."""
     monkeypatch.setenv("HOME", str(tmp_path))
     config = RaftConfig.model_validate(
         {

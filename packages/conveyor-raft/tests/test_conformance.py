@@ -1,4 +1,4 @@
-"""The conformance kits find what is wrong: each adapter here breaks one promise."""
+"""The conformance kits detect adapters that each break one guarantee."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ pytestmark = pytest.mark.asyncio
 
 
 class Forgetful(MemoryLogStorage):
-    """Loses the last frame at a restart."""
+    """A storage that loses the last frame at a restart."""
 
     async def open(self, node_id: int) -> Stored:
         del self._frames[-1:]
@@ -35,21 +35,21 @@ class Forgetful(MemoryLogStorage):
 
 
 class Voteless(MemoryLogStorage):
-    """Keeps the log, and no votes."""
+    """A storage that keeps the log, but no votes."""
 
     async def write(self, write: Write) -> None:
         await super().write(write._replace(hard_state=None))
 
 
 class Uncut(MemoryLogStorage):
-    """Appends without cutting."""
+    """A storage that appends without truncating."""
 
     async def write(self, write: Write) -> None:
         await super().write(write._replace(truncate_from=None))
 
 
 class Greedy(MemoryLogStorage):
-    """Compacts everything."""
+    """A storage that compacts the whole log."""
 
     async def compact(self, through: LogIndex) -> None:
         self._frames = []

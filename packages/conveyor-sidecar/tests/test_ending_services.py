@@ -202,7 +202,7 @@ async def test_a_sidecar_does_not_wait_for_ever_for_an_answer(router, sidecar, c
 
 @pytest.mark.asyncio
 async def test_a_sidecar_stops_without_routers(router, sidecar, serve, caplog) -> None:
-    """Its positions cannot be recorded: it says how many records are read again."""
+    """A sidecar that cannot commit logs how many records will be read again."""
     written: list[int] = []
 
     @sink(name="quick")
@@ -224,7 +224,7 @@ async def test_a_sidecar_stops_without_routers(router, sidecar, serve, caplog) -
 
 @pytest.mark.asyncio
 async def test_when_everything_stops_nobody_waits_for_the_others(router, sidecar, caplog) -> None:
-    """The consumer has left for good: its producer says what is left and leaves as well."""
+    """A producer whose consumer has stopped logs its remaining records and stops too."""
     entered = asyncio.Event()
 
     @sink(name="slow")
@@ -250,9 +250,9 @@ async def test_when_everything_stops_nobody_waits_for_the_others(router, sidecar
 
 @pytest.mark.asyncio
 async def test_a_sidecar_that_stops_while_it_registers_is_not_left_behind(router, sidecar) -> None:
-    """The routers have it before it knows; it does not wait for its lease to end."""
+    """A sidecar that stops while registering still deregisters, instead of waiting for expiry."""
     async with Server([numbers()]) as one:
-        async with router._changed:  # keeps the answer back
+        async with router._changed:  # This holds back the response.
             only = await sidecar("a", one.port)
             async with asyncio.timeout(10):
                 while not router.sidecars:

@@ -1,4 +1,4 @@
-"""Services that are not ours: over a socket, at an address, of another release."""
+"""Services on Unix sockets, of other releases, or written without the SDK."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def doubled(value: int) -> int:
 
 @pytest.fixture
 def sockets() -> Iterator[Path]:
-    """A folder for sockets; their paths may have 107 bytes, which `tmp_path` may use up."""
+    """Yield a directory for sockets, because `tmp_path` may exceed their 107-byte path limit."""
     with tempfile.TemporaryDirectory(dir="/tmp") as folder:
         yield Path(folder)
 
@@ -32,7 +32,7 @@ def sockets() -> Iterator[Path]:
 async def test_a_service_on_a_socket_is_found_like_one_on_a_port(
     router, sidecar, sockets: Path, free_port: int, collected
 ) -> None:
-    """It comes, is called, goes, and comes back."""
+    """A service on a Unix socket is discovered, called, removed and discovered again."""
     host = f"unix:{sockets / 'doubled.sock'}"
     async with Server([collected.service]) as server:
         more = {"GRPC_PORT": str(free_port), "CONVEYOR_DISCOVERY__SOCKETS": str(sockets)}
@@ -57,8 +57,8 @@ async def test_a_service_on_a_socket_is_found_like_one_on_a_port(
 async def test_a_transform_of_another_release_is_understood(
     router, sidecar, serve, free_port: int, collected
 ) -> None:
-    """Fields and kinds that this release does not know are passed over, in both directions."""
-    unknown = b"\xfa\x3f\x05later"  # field 1023
+    """Unknown fields in a description or a response are ignored."""
+    unknown = b"\xfa\x3f\x05later"  # This is field 1023.
 
     async def process(request: bytes, context: grpc.aio.ServicerContext) -> bytes:
         asked = transform_pb2.TransformRequest.FromString(request)
@@ -90,7 +90,7 @@ async def test_a_transform_of_another_release_is_understood(
 async def test_a_service_that_says_it_is_not_serving_gets_nothing(
     router, sidecar, serve, free_port: int
 ) -> None:
-    """Its connection stands, and it is used as soon as it says otherwise."""
+    """A connected service gets no calls until its health status is `SERVING`."""
     written = asyncio.Event()
     servicer = health.aio.HealthServicer()
     await servicer.set("", health_pb2.HealthCheckResponse.NOT_SERVING)

@@ -1,4 +1,4 @@
-"""Services that are too large: a record of 64 MiB, a process that wants 2 GiB."""
+"""Services that exceed limits: a record of 64 MiB, and a process that needs 2 GiB."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def spec(source: str = "numbers") -> dict[str, object]:
 
 
 def added(service: str, **methods: grpc.RpcMethodHandler):
-    """Add a service without the SDK."""
+    """Return a function that adds a plain gRPC service to a server."""
 
     def add(server: grpc.aio.Server) -> None:
         server.add_generic_rpc_handlers(
@@ -57,7 +57,7 @@ def added(service: str, **methods: grpc.RpcMethodHandler):
 async def test_an_answer_of_64_mib_is_never_taken(
     router, sidecar, serve, tmp_path: Path, free_port: int, collected
 ) -> None:
-    """The record that it was made of is a dead letter, which says why; the next one flows."""
+    """An oversize response dead-letters its input with the reason, and later records flow."""
 
     async def process(request: bytes, context: grpc.aio.ServicerContext) -> bytes:
         (record,) = transform_pb2.TransformRequest.FromString(request).records
@@ -88,7 +88,7 @@ async def test_an_answer_of_64_mib_is_never_taken(
 async def test_a_source_that_sends_64_mib_is_opened_again(
     router, sidecar, serve, free_port: int, caplog: pytest.LogCaptureFixture, collected
 ) -> None:
-    """It broke the contract, which is to name such a record; what it sends afterwards is taken."""
+    """A source that sends an oversize record instead of a tombstone is reopened."""
     opened = 0
 
     async def read(requests: object, context: grpc.aio.ServicerContext) -> None:
@@ -121,7 +121,7 @@ async def test_a_source_that_sends_64_mib_is_opened_again(
 
 @pytest.fixture
 def greedy(free_port: int) -> Iterator[int]:
-    """A transform in a process of its own, which may have less than it wants."""
+    """Yield the port of a transform in its own process, with a memory limit."""
     environment = {**os.environ, "PORT": str(free_port)}
     process = subprocess.Popen([sys.executable, "-c", GREEDY], env=environment)
     yield free_port
@@ -134,7 +134,7 @@ def greedy(free_port: int) -> Iterator[int]:
 async def test_a_service_that_wants_2_gib_costs_one_record(
     router, sidecar, greedy: int, tmp_path: Path, unused_tcp_port: int, collected
 ) -> None:
-    """It does not get them: that record is a dead letter with the stack trace, the rest flows."""
+    """A `MemoryError` dead-letters only the record that caused it."""
     async with Server([collected.service]) as server:
         await sidecar("a", server.port, GRPC_PORT=str(unused_tcp_port))
         await sidecar("b", greedy)

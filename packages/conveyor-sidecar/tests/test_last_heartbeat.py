@@ -1,4 +1,4 @@
-"""What a whole sidecar says when it stops."""
+"""The heartbeats of a sidecar that stops."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from conveyor_sdk import Server, sink
 
 @pytest.mark.asyncio
 async def test_no_heartbeat_follows_the_last_counters(router, sidecar) -> None:
-    """The routers would take it that more was counted, and call their totals incomplete."""
+    """No heartbeat follows deregistration, or the routers would mark their totals incomplete."""
 
     @sink
     async def nothing(values: list[bytes]) -> None:
@@ -20,7 +20,7 @@ async def test_no_heartbeat_follows_the_last_counters(router, sidecar) -> None:
     async with Server([nothing]) as server:
         running = await sidecar("a", server.port)
         await router.until(lambda: "a" in router.heartbeats)
-        router.deregistering_s = 0.6  # three heartbeats
+        router.deregistering_s = 0.6  # This spans three heartbeats.
         stopping = asyncio.create_task(running.stop())
         await router.until(lambda: router.left)
         last = router.heartbeats["a"]

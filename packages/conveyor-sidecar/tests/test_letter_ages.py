@@ -1,4 +1,4 @@
-"""Dead letters go by age, and no clock that is wrong makes them older."""
+"""Dead letters expire by age, and a wrong clock never makes them older."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ NOW_S = 1_800_000_000
 
 
 class Machine:
-    """A machine whose clock can be set, and may be wrong."""
+    """A machine whose wall clock can be set, and may be wrong."""
 
     def __init__(self, wall_s: float = NOW_S) -> None:
         self.wall_s, self.running_s = wall_s, 5.0
@@ -39,7 +39,7 @@ class Machine:
         return AgeClock(lambda: self.wall_s, lambda: self.running_s)
 
     def store(self, directory: Path) -> DeadLetterStore:
-        """The store of a process that starts now."""
+        """Return the store of a process that starts now."""
         return DeadLetterStore(directory, self.clock())
 
     def pass_time(self, seconds: float) -> None:
@@ -47,20 +47,20 @@ class Machine:
         self.running_s += seconds
 
     async def run(self, store: DeadLetterStore, seconds: float) -> None:
-        """Time passes, and the store sees it."""
+        """Advance time, and let the store observe it."""
         self.pass_time(seconds)
         await store.follow_clock()
 
 
 async def numbers(store: DeadLetterStore) -> list[int]:
-    """Of the letters that are there."""
+    """Return the numbers of the stored letters."""
     page, _ = await store.read("flights")
     return [kept.number for kept in page if isinstance(kept, KeptLetter)]
 
 
 @pytest.mark.asyncio
 async def test_old_segments_go_by_age_and_are_counted(tmp_path: Path) -> None:
-    """Age alone removes letters, a whole segment at a time."""
+    """Letters expire by age, a whole segment at a time."""
     machine = Machine()
     store = machine.store(tmp_path)
     await store.append("flights", [LETTER])
@@ -84,8 +84,9 @@ async def test_old_segments_go_by_age_and_are_counted(tmp_path: Path) -> None:
 async def test_letters_of_a_quiet_pipeline_go_by_age_too(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """No new letter has to arrive. A pipeline that is gone keeps them as long as it said last, or
-    for the default; while there is no table at all nothing goes.
+    """Letters expire even if no new one arrives, but not before the sidecar has a table.
+
+    A removed pipeline's letters keep its last retention, or the default.
     """
     monkeypatch.setattr(dead_letters, "EXPIRY_INTERVAL_S", 0.001)
     machine, table, peers = Machine(), RoutingTable(), ClientPool()
@@ -125,7 +126,7 @@ async def test_letters_of_a_quiet_pipeline_go_by_age_too(
 
 @pytest.mark.asyncio
 async def test_how_long_letters_are_kept_outlives_the_process(tmp_path: Path) -> None:
-    """The last word counts, whether the pipeline is known after a restart or not."""
+    """The latest retention applies after a restart, even if the pipeline is unknown."""
     machine = Machine()
     for days, kept in ((90, True), (30, False)):
         store = machine.store(tmp_path)
@@ -146,9 +147,7 @@ async def test_how_long_letters_are_kept_outlives_the_process(tmp_path: Path) ->
 async def test_no_jump_of_the_clock_makes_letters_older(
     begin_s: int, jump_s: int, restarted: bool, tmp_path: Path
 ) -> None:
-    """It goes wrong, or is set right after a start in 1970; before or after a restart. The letters
-    stay for the rest of their time, and then they go.
-    """
+    """Letters are kept for their full retention across clock jumps, with or without a restart."""
     machine = Machine(begin_s)
     store = machine.store(tmp_path)
     await store.load()
@@ -172,7 +171,7 @@ async def test_no_jump_of_the_clock_makes_letters_older(
 
 @pytest.mark.asyncio
 async def test_a_letter_written_between_two_jumps_is_not_old(tmp_path: Path) -> None:
-    """Though no round saw the clock while it was in 1970."""
+    """A letter written while the clock was briefly in 1970 does not expire early."""
     machine = Machine()
     store = machine.store(tmp_path)
     await machine.run(store, DAY_S)
@@ -189,7 +188,7 @@ async def test_a_letter_written_between_two_jumps_is_not_old(tmp_path: Path) -> 
 async def test_nothing_expires_until_the_clock_is_steady(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """What is old enough waits, too. The operator is told once, and again only of new trouble."""
+    """Expiry pauses while the clock is unsteady, with one warning for each episode."""
     machine = Machine()
     store = machine.store(tmp_path)
     await store.append("flights", [LETTER])
@@ -217,8 +216,10 @@ async def test_nothing_expires_until_the_clock_is_steady(
 async def test_letters_whose_dates_cannot_follow_the_clock_stay(
     restarted: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """On a volume whose files belong to somebody else the sidecar starts and stores letters; a jump
-    is not forgotten, and the next round tries again.
+    """If file times cannot be adjusted after a clock jump, letters stay and that is retried.
+
+    This happens on a volume whose files belong to another user. The sidecar still starts and stores
+    letters.
     """
     machine = Machine()
     store = machine.store(tmp_path)

@@ -1,4 +1,4 @@
-"""Sidecars and services that come, go, crash and collide, while records flow."""
+"""Sidecars and services start, stop, crash and conflict while records flow."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def finished(router):
 @pytest.mark.asyncio
 @pytest.mark.parametrize("victim", ["a", "b", "c"])
 async def test_a_killed_sidecar_loses_nothing(router, sidecar, victim, collected) -> None:
-    """Whichever sidecar dies without a word and comes back: every record is written."""
+    """Every record is written, whichever sidecar crashes and restarts."""
     async with (
         Server([slow_numbers()]) as one,
         Server([work]) as two,
@@ -75,8 +75,11 @@ async def test_a_killed_sidecar_loses_nothing(router, sidecar, victim, collected
 async def test_a_carrier_that_breaks_in_the_middle_of_frames_resumes(
     router, sidecar, monkeypatch, caplog, purpose, collected
 ) -> None:
-    """Half a frame leaves and the connection dies: lanes go on with the first frame that is not
-    held, sources and calls begin again, nothing is written twice; gRPC takes over in the end."""
+    """Connections that break in mid-frame cause no loss and no duplicates.
+
+    Lanes resume at the first missing frame, sources and calls restart, and gRPC eventually takes
+    over.
+    """
     sent = 0
     send = MessageStream.send
 
@@ -109,7 +112,7 @@ async def test_a_carrier_that_breaks_in_the_middle_of_frames_resumes(
 
 @pytest.mark.asyncio
 async def test_a_restarted_service_is_used_again_at_once(router, sidecar, collected) -> None:
-    """The transform's process is replaced while records flow: nothing is lost."""
+    """No record is lost when the transform's process is replaced."""
     async with Server([slow_numbers()]) as one, Server([collected.service]) as three:
         two = Server([work])
         await two.__aenter__()
@@ -127,7 +130,7 @@ async def test_a_restarted_service_is_used_again_at_once(router, sidecar, collec
 
 @pytest.mark.asyncio
 async def test_without_a_router_records_flow_and_positions_wait(router, sidecar, collected) -> None:
-    """Commits that fail for a while hold nothing up, and are made good later."""
+    """Failing commits do not stall records, and succeed later."""
     async with (
         Server([slow_numbers(1000)]) as one,
         Server([work]) as two,
@@ -149,7 +152,7 @@ async def test_without_a_router_records_flow_and_positions_wait(router, sidecar,
 
 @pytest.mark.asyncio
 async def test_a_stop_drains_and_leaves(router, sidecar, collected) -> None:
-    """SIGTERM's way: what was read is written and committed, then the sidecar deregisters."""
+    """A graceful stop writes and commits everything that was read, and then deregisters."""
     async with (
         Server([slow_numbers(100_000, 0.01)]) as one,
         Server([work]) as two,
@@ -173,7 +176,7 @@ async def test_a_stop_drains_and_leaves(router, sidecar, collected) -> None:
 async def test_a_service_without_service_info_is_bound_by_what_reflection_shows(
     router, sidecar, serve, collected
 ) -> None:
-    """A plain gRPC transform in any language takes part."""
+    """A plain gRPC transform without `ServiceInfo` can run a stage."""
 
     async def process(request: bytes, context: grpc.aio.ServicerContext) -> bytes:
         asked = transform_pb2.TransformRequest.FromString(request)
@@ -211,7 +214,7 @@ async def test_a_service_without_service_info_is_bound_by_what_reflection_shows(
 async def test_a_taken_port_and_a_locked_directory_are_clear_errors(
     sidecar, tmp_path, free_port
 ) -> None:
-    """The second sidecar on a port or a directory says what to change, and changes nothing."""
+    """A second sidecar on the same port or directory fails, and says what to change."""
     first = await sidecar("a", 1, GRPC_PORT=str(free_port))
     async with asyncio.timeout(5):
         await first.bound.wait()
@@ -225,7 +228,7 @@ async def test_a_taken_port_and_a_locked_directory_are_clear_errors(
 
 @pytest.mark.asyncio
 async def test_two_sidecars_that_see_one_service(router, sidecar, caplog) -> None:
-    """The first registration wins, the second says so, and takes over when the first has left."""
+    """The first registration wins; the second sidecar logs that, and takes over later."""
     async with Server([work]) as server:
         first = await sidecar("a", server.port)
         await router.until(lambda: "a" in router.sidecars and router.sidecars["a"].services)
@@ -239,7 +242,7 @@ async def test_two_sidecars_that_see_one_service(router, sidecar, caplog) -> Non
 
 @pytest.mark.asyncio
 async def test_a_forgotten_sidecar_registers_again(router, sidecar) -> None:
-    """A router that lost its memory has the whole registration back at once."""
+    """A sidecar that the routers have forgotten registers again with the same boot ID."""
     async with Server([work]) as server:
         await sidecar("a", server.port)
         await router.until(lambda: "a" in router.sidecars)
@@ -254,7 +257,7 @@ async def test_a_forgotten_sidecar_registers_again(router, sidecar) -> None:
 async def test_a_sidecar_begins_anew_when_the_routers_were_set_back(
     router, sidecar, monkeypatch
 ) -> None:
-    """Their disks are those of yesterday: no table of theirs would ever be new enough for it."""
+    """A sidecar exits if the routers were rolled back, since their tables would always be stale."""
     monkeypatch.setattr(assignments, "BEHIND_MAX_S", 0.5)
     async with Server([work]) as server:
         before = await sidecar("a", server.port)
@@ -273,7 +276,7 @@ async def test_a_sidecar_begins_anew_when_the_routers_were_set_back(
 
 @pytest.mark.asyncio
 async def test_two_sidecars_with_one_id_are_named(router, sidecar, tmp_path, caplog) -> None:
-    """Each evicts the other; the log says why, and what to do."""
+    """Two sidecars with one ID evict each other, and the log says how to fix it."""
     await sidecar("a", 1)
     await router.until(lambda: "a" in router.sidecars)
     await sidecar("a", 1, CONVEYOR_DATA_DIR=str(tmp_path / "elsewhere"))
@@ -284,7 +287,7 @@ async def test_two_sidecars_with_one_id_are_named(router, sidecar, tmp_path, cap
 
 @pytest.mark.asyncio
 async def test_conditions_and_keys_route_records(router, sidecar) -> None:
-    """Two sinks behind predicates on headers each get their own records, by key in order."""
+    """Header conditions route each record to the matching sink."""
     even, odd = [], []
 
     @transform(name="work")
@@ -339,8 +342,7 @@ async def test_conditions_and_keys_route_records(router, sidecar) -> None:
 
 @pytest.mark.asyncio
 async def test_a_lookup_adds_headers_by_key(router, sidecar, serve, tmp_path) -> None:
-    """Values found are headers of the record; a key without one is what the stage says, and a
-    known key is not asked for again."""
+    """Lookup values become headers, misses follow the stage's policy, and results are cached."""
     asked: list[list[bytes]] = []
 
     async def find(request: bytes, context: grpc.aio.ServicerContext) -> bytes:

@@ -1,4 +1,4 @@
-"""The token between real sidecars and the processes beside them."""
+"""The local token between real sidecars and their services."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ async def numbers(resume: int | None) -> AsyncIterator[tuple[int, int]]:
 async def test_a_pipeline_runs_where_everybody_wants_the_token(
     router, sidecar, collected, tmp_path: Path, way: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Source, transform, lookup and sink beside two sidecars, and no call is refused on the way."""
+    """All four kinds of service accept the sidecar's token, which never appears in the log."""
     caplog.set_level(logging.INFO)
     (tmp_path / "token").write_text(f"{TOKEN}\n")
     asked: list[str] = []
@@ -99,7 +99,7 @@ async def test_a_pipeline_runs_where_everybody_wants_the_token(
 async def test_records_wait_while_a_plain_service_refuses_the_token(
     router, sidecar, serve, tmp_path: Path, way: str
 ) -> None:
-    """Though they have one attempt; and what the service repeats of the token is not told."""
+    """A rejected token uses no attempt, and is redacted if the service echoes it."""
     wanted, mended, refused, written = "another-token-entirely", False, 0, []
 
     async def write(data: bytes, context: grpc.aio.ServicerContext) -> bytes:
@@ -108,7 +108,7 @@ async def test_records_wait_while_a_plain_service_refuses_the_token(
         if shown != f"Bearer {wanted}":
             refused += 1
             if mended and sink_pb2.SinkRequest.FromString(data).records:
-                wanted = TOKEN  # between a call and the sidecar's question about it
+                wanted = TOKEN  # The token changes between a call and the sidecar's check of it.
             await context.abort(grpc.StatusCode.UNAUTHENTICATED, f"{shown} is unknown")
         written.extend(sink_pb2.SinkRequest.FromString(data).records)
         return b""
@@ -264,7 +264,7 @@ async def test_a_caller_over_tls_needs_no_token_and_one_on_loopback_always(
 
 @pytest.mark.asyncio
 async def test_a_push_source_and_a_checkpoint_show_the_token(router, sidecar, collected) -> None:
-    """The transform is asked for its state, and so can say that it has none."""
+    """Pushes and state reads carry the token, so the transform can report that it has no state."""
 
     @source.push
     async def orders(ctx) -> None:

@@ -1,4 +1,4 @@
-"""The fields of the log: each has one meaning, and the README says which."""
+"""Each log field has one meaning, which the README documents."""
 
 import ast
 import io
@@ -33,7 +33,7 @@ def log() -> Iterator[io.StringIO]:
 
 
 def noted() -> set[str]:
-    """The names of all fields with which the engine notes anything."""
+    """Return the names of all fields that the engine logs."""
     calls = [
         node
         for path in CORE.rglob("*.py")
@@ -52,7 +52,7 @@ def documented() -> set[str]:
 
 
 def test_every_field_is_documented_and_none_is_the_process() -> None:
-    """A service that a line is about is not called like the process that writes it."""
+    """Every field is documented, and none collides with those that identify the process."""
     written = {LOG_NAMES.get(name, name) for name in noted()}
     assert len(written) > 10
     assert written <= documented()
@@ -60,7 +60,7 @@ def test_every_field_is_documented_and_none_is_the_process() -> None:
 
 
 class Noting:
-    """An engine that only notes."""
+    """An engine that only logs."""
 
     next_deadline = None
 
@@ -72,7 +72,7 @@ class Noting:
 
 @pytest.mark.asyncio
 async def test_a_line_names_the_process_and_the_service(log: io.StringIO) -> None:
-    """Both, each under its own name."""
+    """A log line has separate fields for the process and for the service that it concerns."""
     Pump(Noting(), links=(), perform={}, on_fatal=print).post(object())  # type: ignore[arg-type]
     line = json.loads(log.getvalue())
     assert {name: line[name] for name in PROCESS} == PROCESS

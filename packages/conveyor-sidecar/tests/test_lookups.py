@@ -1,4 +1,4 @@
-"""Records enriched by a lookup of the SDK, over real sidecars: cache, misses, failures."""
+"""Enriching records with an SDK lookup over real sidecars: caching, misses and failures."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ async def nothing() -> None:
 async def run(
     router, sidecar, users, then: Callable[[], Awaitable[None]] = nothing, **stage: object
 ) -> dict[int, dict[str, str]]:
-    """Run visits > users > collect to its end, and `then` more; returns the headers by value."""
+    """Run visits > users > collect, then await `then`, and return the headers by value."""
     written: dict[int, dict[str, str]] = {}
 
     @sink(name="collect")
@@ -53,7 +53,7 @@ async def run(
 
 @pytest.mark.asyncio
 async def test_many_keys_are_asked_for_once(router, sidecar) -> None:
-    """Distinct keys of a batch, remembered for the stage's time; payload and headers stay."""
+    """Keys are deduplicated and cached, and records keep their payload and headers."""
     asked: Counter[str] = Counter()
 
     @lookup
@@ -66,12 +66,12 @@ async def test_many_keys_are_asked_for_once(router, sidecar) -> None:
     assert written[0] == {"kept": "yes", "name": "Ada", "age": "36"}
     assert written[1] == {"kept": "yes", "name": "Grace"}
     assert written[2] == {"kept": "yes"}
-    assert max(asked.values()) <= 2  # once for each of the calls that may begin side by side
+    assert max(asked.values()) <= 2  # Two concurrent calls may each request a key.
 
 
 @pytest.mark.asyncio
 async def test_what_was_found_goes_with_its_stage(router, sidecar, free_port) -> None:
-    """Long before its time, when the stage leaves the sidecar's table."""
+    """A stage's cache is dropped when the stage leaves the table, before its entries expire."""
 
     async def cached_bytes() -> float:
         reader, writer = await asyncio.open_connection("127.0.0.1", free_port)
@@ -97,7 +97,7 @@ async def test_what_was_found_goes_with_its_stage(router, sidecar, free_port) ->
 
 @pytest.mark.asyncio
 async def test_a_miss_may_be_tried_again(router, sidecar) -> None:
-    """What is absent is not remembered then: the second attempt finds it."""
+    """With `miss: retry` a miss is not cached, so the second attempt finds the value."""
     asked: Counter[str] = Counter()
 
     @lookup
@@ -112,7 +112,7 @@ async def test_a_miss_may_be_tried_again(router, sidecar) -> None:
 
 @pytest.mark.asyncio
 async def test_a_key_that_fails_costs_its_own_records(router, sidecar, tmp_path) -> None:
-    """The others are enriched; misses become dead letters where the stage says so."""
+    """A failing key dead-letters only its own records, as does a miss with `miss: dead-letter`."""
 
     @lookup
     def users(key: str) -> dict[str, object] | None:

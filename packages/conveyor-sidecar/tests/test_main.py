@@ -1,4 +1,4 @@
-"""The command: help that teaches every variable, settings that are refused, exit codes."""
+"""The sidecar command: its help, invalid settings and exit codes."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from conveyor_sdk.carrier.native import description
 from conveyor_sidecar.main import main
 
 PATIENCE_S = 90
-"""A busy machine takes its time to start a process."""
+"""The timeout for starting a process, which is slow on a busy machine."""
 
 
 def test_help_teaches_every_variable() -> None:
-    """No setting exists that --help does not name, each at the beginning of a line of its own."""
+    """`--help` lists every variable at the start of a line."""
     text = CliRunner().invoke(main, ["--help"]).output
     for variable in variables(SidecarSettings):
         assert re.search(rf"^  {variable}(  |$)", text, re.MULTILINE), variable
@@ -34,7 +34,7 @@ def test_help_teaches_every_variable() -> None:
 
 @pytest.mark.processes
 def test_version() -> None:
-    """The distribution's own version, and whether loops run compiled."""
+    """`--version` shows the distribution's version, and whether the loops are compiled."""
     installed = version("conveyor-sidecar")
     native = [sys.executable, "-m", "conveyor_sidecar", "--version"]
     plain = {**os.environ, "CONVEYOR_NATIVE": "false"}
@@ -54,7 +54,7 @@ def test_version() -> None:
     ],
 )
 def test_settings_that_are_refused(environment: dict[str, str], words: str) -> None:
-    """Exit code 2 and a sentence that names the variable."""
+    """An invalid setting exits with code 2 and a message that names the variable."""
     result = CliRunner().invoke(main, [], env=environment)
     assert result.exit_code == 2
     assert words in result.output
@@ -82,8 +82,10 @@ def started(
 @pytest.mark.processes
 @pytest.mark.slow
 def test_the_process_waits_for_routers_and_ends_cleanly(tmp_path: Path, free_port: int) -> None:
-    """Without any router it starts, keeps its identity, and SIGTERM ends it with 0; a second one
-    on the same directory or port ends with its own code."""
+    """A sidecar starts without routers, and exits with 0 on SIGTERM.
+
+    A second one on the same directory or port exits with a distinct code for each.
+    """
     process = started(tmp_path, free_port)
     deadline = time.monotonic() + PATIENCE_S
     lock = tmp_path / "data" / "sidecar-id"
@@ -96,7 +98,7 @@ def test_the_process_waits_for_routers_and_ends_cleanly(tmp_path: Path, free_por
     assert "GRPC_PORT" in third.communicate(timeout=PATIENCE_S)[1]
     assert third.returncode == 3
     process.send_signal(signal.SIGTERM)
-    process.send_signal(signal.SIGTERM)  # as process managers do, to the group and to its leader
+    process.send_signal(signal.SIGTERM)  # Process managers signal both the group and its leader.
     _, log = process.communicate(timeout=PATIENCE_S)
     assert process.returncode == 0, log
 
@@ -105,7 +107,7 @@ def test_the_process_waits_for_routers_and_ends_cleanly(tmp_path: Path, free_por
 def test_a_sidecar_whose_log_nobody_reads_goes_on_and_ends(
     tmp_path: Path, free_port: int, metrics_port: int
 ) -> None:
-    """A log collector that hangs has filled its pipe before the first line."""
+    """A sidecar runs and stops even if its log pipe is full from the start."""
     reader, writer = os.pipe()
     with subprocess.Popen(["head", "-c", "200000", "/dev/zero"], stdout=writer) as filler:
         time.sleep(0.5)

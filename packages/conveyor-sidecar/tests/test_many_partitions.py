@@ -13,7 +13,7 @@ PARTITIONS = 2_000
 
 @pytest.mark.asyncio
 async def test_every_one_of_thousands_of_partitions_is_committed(router, sidecar) -> None:
-    """And the sidecar's heartbeats come all along: the last partition waits for one."""
+    """Thousands of partitions all commit, and heartbeats continue meanwhile."""
     written: list[str] = []
     told_of_a_part = asyncio.Event()
 

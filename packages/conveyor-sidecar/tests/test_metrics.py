@@ -1,4 +1,4 @@
-"""Metrics and readiness over real HTTP, with bad requests among them."""
+"""Metrics and readiness over real HTTP, including bad requests."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ async def ask(port: int, request: bytes) -> bytes:
 
 @pytest.mark.asyncio
 async def test_metrics_health_and_readiness() -> None:
-    """The engine's numbers, and ready only with a table."""
+    """The metrics page has the engine's statistics, and `/readyz` follows readiness."""
     collector = EngineCollector(lambda: STATISTICS, lambda: {"links_in": 3, "x_total": 1})
     ready = [False]
     pages, port = await serve_status_pages(collector, lambda: ready[0], "127.0.0.1", 0)
@@ -64,7 +64,7 @@ async def test_metrics_health_and_readiness() -> None:
 
 
 def test_series_end_with_their_stage_and_edge() -> None:
-    """Gone ones leave nothing behind; the others go on, those of former stages included."""
+    """The series of removed stages and edges disappear, and the others remain."""
     statistics = EngineStatistics(
         stages={
             (pipeline, stage): StageCounters(read=1)
@@ -81,6 +81,6 @@ def test_series_end_with_their_stage_and_edge() -> None:
 
 
 def test_without_an_engine_there_are_only_the_shells_numbers() -> None:
-    """Before the first registration nothing is known of records."""
+    """Before the first registration, there are no metrics about records."""
     collector = EngineCollector(lambda: None, lambda: {"registered": 0})
     assert [metric.name for metric in collector.collect()] == ["conveyor_sidecar_registered"]

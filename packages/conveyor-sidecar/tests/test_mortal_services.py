@@ -1,4 +1,4 @@
-"""Real processes that die of a record, and are started again."""
+"""Real processes that crash on a record and are restarted."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ async def words(resume: int | None) -> AsyncIterator[tuple[Record, int]]:
 
 @asynccontextmanager
 async def kept_alive(*arguments: str, port: int) -> AsyncIterator[list[Process]]:
-    """Start a process again whenever it ends; yields all that were started."""
+    """Restart a process whenever it exits, and yield the list of all that were started."""
     started: list[Process] = []
     environ = {**os.environ, "PORT": str(port)}
 
@@ -60,7 +60,7 @@ async def kept_alive(*arguments: str, port: int) -> AsyncIterator[list[Process]]
 async def test_a_killer_is_one_dead_letter_and_takes_nobody_with_it(
     router, sidecar, tmp_path, free_port: int, how: str
 ) -> None:
-    """Though its headers come in another order each time, and others were in hand with it."""
+    """Only the poison record is dead-lettered, although its header order varies between runs."""
     out = tmp_path / "out"
     retry = {"attempts": 5, "backoff": "10ms", "max": "100ms"}
     stages = [
@@ -99,12 +99,12 @@ async def ticks(resume: int | None) -> AsyncIterator[tuple[int, int]]:
 async def test_a_process_whose_worker_holds_its_connections_is_replaced_soon(
     router, sidecar, tmp_path, free_port: int
 ) -> None:
-    """It was killed, but the sidecar's connection to it stands as long as the worker lives."""
+    """A killed service is replaced even though its forked worker keeps the connection open."""
     out, workers = tmp_path / "out", tmp_path / "workers"
     service = kept_alive(str(APPS / "forking_sink.py"), str(tmp_path), port=free_port)
     async with Server([ticks]) as first, service as started:
         await sidecar("a", first.port)
-        # Scans so far apart that the restart falls between two of them.
+        # The scans are far enough apart that the restart falls between two of them.
         await sidecar("b", free_port, CONVEYOR_DISCOVERY__INTERVAL_MS="4000")
         await router.until(lambda: len(router.sidecars) == 2)
         await router.until(lambda: router.sidecars["b"].services)

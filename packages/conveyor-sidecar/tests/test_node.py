@@ -1,4 +1,4 @@
-"""Whole sidecars in this process, with real gRPC, real services and a router made by hand."""
+"""Whole sidecars in this process, with real gRPC, real services and a fake router."""
 
 from __future__ import annotations
 
@@ -27,8 +27,7 @@ def numbers(count: int):
 async def test_records_flow_through_three_sidecars_and_the_positions_are_committed(
     router, sidecar
 ) -> None:
-    """Source, transform and sink beside three sidecars: every record arrives once, all is
-    committed, and every sidecar leaves clean."""
+    """Across three sidecars, every record arrives once and all positions are committed."""
     written: list[int] = []
 
     @transform(name="double")
@@ -63,7 +62,7 @@ async def test_records_flow_through_three_sidecars_and_the_positions_are_committ
 async def test_two_switches_leave_everything_to_the_grpc_library(
     router, sidecar, monkeypatch
 ) -> None:
-    """What goes to services, and what goes to other sidecars."""
+    """With the stream transport and the HTTP/2 client disabled, all traffic uses grpcio."""
     tried: list[str] = []
     connect = Http2Client.connect
 

@@ -1,4 +1,4 @@
-"""A sidecar's certificate stays new for its peers, and is never done without once it was there."""
+"""A sidecar uses its renewed certificate with peers, and never falls back to plaintext."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ ECHO = "/T/Echo"
 
 
 def issue(authority: Authority, folder: Path, name: str = "a", since_s: float = 0.0) -> Credentials:
-    """Give a sidecar a certificate for three days, `since_s` ago."""
+    """Issue a three-day certificate to a sidecar, dated `since_s` seconds ago."""
     files, key, now = IdentityFiles.within(folder), new_key(), time.time() - since_s
     who = Principal(Role.SIDECAR, name, "default")
     write_whole(files.key, key_pem(key), private=True)
@@ -54,7 +54,7 @@ def issue(authority: Authority, folder: Path, name: str = "a", since_s: float = 
 async def test_calls_to_a_peer_take_the_renewed_certificate(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Else they would end for good when the first one expires. What is under way goes on."""
+    """New calls use the renewed certificate, and calls in progress continue with the old one."""
     monkeypatch.setattr(credentials_module, "LOOK_S", 0.0)
     monkeypatch.setattr(security_module, "is_loopback", lambda _: False)
     authority = Authority.create(time.time())
@@ -86,8 +86,10 @@ async def test_calls_to_a_peer_take_the_renewed_certificate(
 
 
 async def test_a_peer_on_loopback_is_believed_on_loopback_only(tmp_path: Path) -> None:
-    """Elsewhere whoever registers such an address would have records sent in the clear, to whatever
-    listens beside their sender.
+    """Plaintext to a loopback peer is allowed only if the sidecar itself is on loopback.
+
+    Otherwise a peer could register such an address, and records would be sent in plaintext to any
+    process on the sender's host.
     """
     own = PeerSecurity(issue(Authority.create(time.time()), tmp_path))
     assert own.calls("127.0.0.1:9091") is None
@@ -101,7 +103,7 @@ async def test_a_peer_on_loopback_is_believed_on_loopback_only(tmp_path: Path) -
 async def test_a_peer_that_is_revoked_loses_its_lanes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Over the stream carrier too, and what it knows of the way there is worth nothing."""
+    """A revoked peer loses its links, and cannot reconnect even with a known stream offer."""
     monkeypatch.setattr(security_module, "is_loopback", lambda _: False)
     monkeypatch.setattr(server_module, "is_loopback", lambda _: False)
     authority = Authority.create(time.time())
@@ -132,7 +134,7 @@ async def test_a_peer_that_is_revoked_loses_its_lanes(
             )
         router.open(OpenLink("two", "b", endpoint))
         down = await events.get()
-        while isinstance(down, LinkUp):  # over gRPC, which refuses a call once it has begun
+        while isinstance(down, LinkUp):  # gRPC rejects a call only after it has begun.
             down = await events.get()
         assert "UNAUTHENTICATED" in down.reason  # type: ignore[attr-defined]
     await router.close()
@@ -141,7 +143,7 @@ async def test_a_peer_that_is_revoked_loses_its_lanes(
 
 
 async def test_strangers_get_no_records(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """By neither carrier: whoever is no sidecar of the namespace, whatever his certificate."""
+    """Both transports accept only valid certificates of sidecars in the same namespace."""
     monkeypatch.setattr(server_module, "is_loopback", lambda _: False)
     issuer = AnyAuthority("conveyor")
 
@@ -217,7 +219,7 @@ async def test_strangers_get_no_records(tmp_path: Path, monkeypatch: pytest.Monk
 async def test_lanes_end_with_their_authority(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, streams: StreamLimits | None
 ) -> None:
-    """Whoever has moved to the next one keeps his, and comes again; who has not stays outside."""
+    """After a CA rotation, peers with new certificates keep their links, and others lose them."""
     monkeypatch.setattr(credentials_module, "LOOK_S", 0.0)
     monkeypatch.setattr(credentials_module, "WATCH_S", 0.1)
     monkeypatch.setattr(security_module, "is_loopback", lambda _: False)
@@ -257,7 +259,7 @@ async def test_lanes_end_with_their_authority(
         assert "it was not issued by a trusted CA" in down.reason
         routers["late"].open(OpenLink("late again", "b", endpoint))
         down = await events.get()
-        while isinstance(down, LinkUp):  # a call is refused once it has begun
+        while isinstance(down, LinkUp):  # gRPC rejects a call only after it has begun.
             down = await events.get()
         assert down.reason.startswith("UNAUTHENTICATED")  # type: ignore[attr-defined]
         routers["moved"].open(OpenLink("moved again", "b", endpoint))
@@ -272,7 +274,7 @@ async def test_lanes_end_with_their_authority(
 
 
 async def test_a_sidecar_that_was_off_for_too_long_says_what_it_needs(tmp_path: Path) -> None:
-    """It does not begin to speak in the clear."""
+    """An expired or mismatched certificate is an error, not a reason to use plaintext."""
     settings = SidecarSettings()
     assert await own_identity(settings, tmp_path / "new", "a") is None
     authority = Authority.create(time.time())
@@ -288,7 +290,7 @@ async def test_a_sidecar_that_was_off_for_too_long_says_what_it_needs(tmp_path: 
 async def test_a_token_is_shown_again_to_a_router_that_begins(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It does not know any yet. What a router itself refuses is final."""
+    """A join is retried while a router is starting, but a real rejection is final."""
     monkeypatch.setattr(own_identity_module, "RETRY_S", 0.0)
     authority, answers = Authority.create(time.time()), [UnreachableError("begins")]
 
@@ -311,7 +313,7 @@ async def test_a_token_is_shown_again_to_a_router_that_begins(
 
 @pytest.mark.processes
 async def test_the_processes_of_a_sidecar_need_its_certificate_only(tmp_path: Path) -> None:
-    """However many there are later, and though the token has been used."""
+    """Workers get certificates through the sidecar's own, without a join token."""
     async with issuing_router(tmp_path / "router") as router:
         issued = router.issue(Principal(Role.SIDECAR, "a", "default"))
         files = IdentityFiles.within(tmp_path / "a")
@@ -325,5 +327,5 @@ async def test_the_processes_of_a_sidecar_need_its_certificate_only(tmp_path: Pa
             worker = await own_identity(settings, folder, f"a-{number}")
             assert worker is not None
             assert worker.credentials.principal == Principal(Role.SIDECAR, f"a-{number}", "default")
-    # What they have is good without the routers.
+    # Existing certificates work without the routers.
     assert await own_identity(settings, tmp_path / "a", "a", others)

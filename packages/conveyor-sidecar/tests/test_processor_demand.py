@@ -1,4 +1,4 @@
-"""A thread that works wants the processor, one that rests does not."""
+"""CPU demand is high for a busy thread and low for an idle one."""
 
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,4 +1,4 @@
-"""The pump: one event at a time, effects in their order, one timer, and a fatal end."""
+"""The pump handles one event at a time, runs effects in order, and stops on a failure."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from conveyor_sidecar.pump import Pump
 
 
 class Engine:
-    """Answers each event with what it was told to answer."""
+    """A fake engine that returns scripted effects."""
 
     def __init__(self) -> None:
         self.next_deadline: int | None = None
@@ -48,7 +48,7 @@ class Links:
 
 
 def test_every_effect_has_somebody_who_performs_it() -> None:
-    """The two tables together are the union of effects, and share nothing."""
+    """Every effect has exactly one handler, in the effect table or in the pump."""
     parts = [MagicMock() for _ in range(5)]
     shell = effect_table(
         *parts,
@@ -84,7 +84,7 @@ async def test_an_event_posted_by_an_effect_waits_for_its_turn() -> None:
 
 @pytest.mark.asyncio
 async def test_sends_and_closes_go_to_the_owner_of_the_link() -> None:
-    """A link belongs to one side; on one that has gone, nothing happens."""
+    """Sends and closes reach the link's owner, and are ignored for a link that is gone."""
     engine = Engine()
     ours, theirs = Links("a"), Links("b")
     pump = Pump(engine, links=(ours, theirs), perform={}, on_fatal=print)
@@ -105,7 +105,7 @@ async def test_sends_and_closes_go_to_the_owner_of_the_link() -> None:
 @pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_the_deadline_brings_a_tick() -> None:
-    """Time passes for the engine exactly when it asked for it, and not before."""
+    """The engine gets a tick at its deadline, and not before."""
     engine = Engine()
     pump = Pump(engine, links=(), perform={}, on_fatal=print)
     engine.next_deadline = int(asyncio.get_running_loop().time() * 1000) + 20
@@ -117,7 +117,7 @@ async def test_the_deadline_brings_a_tick() -> None:
 
 @pytest.mark.asyncio
 async def test_a_failing_engine_stops_the_sidecar() -> None:
-    """A state that nobody understands is not gone on with."""
+    """After a failure, the pump reports it and handles no more events."""
     engine = Engine()
     fatal: list[BaseException] = []
 

@@ -1,4 +1,4 @@
-"""What somebody sees who looks at the records of a stage."""
+"""Tapping the records of a stage."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.asyncio
 
 
 def call(count: int, stage: str = "enrich") -> CallService:
-    """A call with so many records, whose keys are their numbers."""
+    """Return a call with `count` records, keyed by their numbers."""
     fields = [
         record_field(record_pb2.Record(payload=b"x", key=str(n).encode()).SerializeToString())
         for n in range(count)
@@ -37,7 +37,7 @@ def call(count: int, stage: str = "enrich") -> CallService:
 
 @asynccontextmanager
 async def looking(taps: RecordTaps, **asked: object) -> AsyncIterator[AsyncIterator[object]]:
-    """Look, from the first message on."""
+    """Open a tap, and yield its stream after the first message."""
     stream = taps.Tap(wire.TapRequest(pipeline="default/p", **asked), None)  # type: ignore[arg-type]
     await anext(stream)
     yield stream
@@ -47,7 +47,7 @@ async def looking(taps: RecordTaps, **asked: object) -> AsyncIterator[AsyncItera
 async def test_a_filter_chooses_and_a_quick_flow_is_shown_in_part(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Everything is counted; another stage is nobody's business."""
+    """A tap counts all records of its stage, and shows a filtered, rate-limited sample."""
     monkeypatch.setattr(record_taps, "SHOWN_PER_S", 50)
     taps = RecordTaps()
     async with looking(taps, stages=["enrich"], filter='key == "7"') as stream:
@@ -63,7 +63,7 @@ async def test_a_filter_chooses_and_a_quick_flow_is_shown_in_part(
 
 
 async def test_a_record_that_cannot_be_shown_goes_its_way(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also one whose time has no date, which is shown; only the look ends."""
+    """An out-of-range event time can be shown, and a decoding error ends only the tap."""
     taps = RecordTaps()
     odd = call(1)
     odd.frame = replace(odd.frame, body=record_field(ODD.SerializeToString()))
@@ -78,7 +78,7 @@ async def test_a_record_that_cannot_be_shown_goes_its_way(monkeypatch: pytest.Mo
 
 
 async def test_who_cannot_look_hears_why() -> None:
-    """And who has gone is in nobody's way."""
+    """An invalid filter and an excess tap are rejected, and a closed tap frees its slot."""
     taps = RecordTaps()
     with pytest.raises(InvalidRequestError, match="invalid filter"):
         async with looking(taps, filter="key ="):

@@ -1,4 +1,4 @@
-"""Dead letters over the wire: listed, read, dropped, and sent on their way again."""
+"""Dead letters over gRPC: listing, reading, dropping and redriving."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ async def numbers(resume: bytes | None) -> AsyncIterator[tuple[Record[int], byte
 
 
 class World:
-    """Numbers go through a picky transform into a list; each service has a sidecar."""
+    """A pipeline of numbers, a transform that rejects some, and a sink, each with a sidecar."""
 
     def __init__(self, router: Any) -> None:
         self.router = router
@@ -74,7 +74,7 @@ class World:
         await self.router.apply({"spec": {"stages": stages, **spec}})
 
     async def finished(self) -> None:
-        """Everything has ended."""
+        """Wait until every partition is finished."""
         await self.router.until(
             lambda: (
                 self.router.positions
@@ -115,8 +115,7 @@ async def redrive(stub: DeadLettersStub, replay: str, **fields: Any) -> wire.Red
 
 @pytest.mark.asyncio
 async def test_letters_go_through_their_pipeline_again(world: World) -> None:
-    """Grouped and whole to look at; those that are mended are written once and gone, the others
-    are letters again, and those that nobody chose are left alone."""
+    """Redriven letters are written once or dead-lettered again, and the others are untouched."""
     await world.run()
     await world.finished()
     stub = world.letters()
@@ -139,7 +138,7 @@ async def test_letters_go_through_their_pipeline_again(world: World) -> None:
         (2, "15 is not welcome"),
         (3, "4 is not welcome"),
     ]
-    assert left[1].source_stage == "numbers"  # a redriven record keeps its identity
+    assert left[1].source_stage == "numbers"  # A redriven record keeps its origin.
 
     seen = await stub.ListGroups(wire.ListGroupsRequest(selection=some(below=3)))
     assert (seen.next_number, sum(group.letters for group in seen.groups)) == (3, 1)
@@ -154,7 +153,7 @@ async def test_letters_go_through_their_pipeline_again(world: World) -> None:
 
 @pytest.mark.asyncio
 async def test_a_redrive_that_is_left_sends_nothing_more(world: World) -> None:
-    """And what it did not send is sent by the next one; nothing is doubled."""
+    """A cancelled redrive stops sending, and the next one sends the rest without duplicates."""
     await world.run()
     await world.finished()
     stub = world.letters()
@@ -164,7 +163,7 @@ async def test_a_redrive_that_is_left_sends_nothing_more(world: World) -> None:
         if progress.sent:
             break
     slow.cancel()
-    while True:  # what was sent is seen through first
+    while True:  # The cancelled redrive first waits for its records in flight.
         try:
             progress = await redrive(stub, "quick")
         except grpc.aio.AioRpcError as error:
@@ -182,14 +181,14 @@ async def test_a_redrive_that_is_left_sends_nothing_more(world: World) -> None:
 async def test_a_peer_that_never_answers_ends_the_redrive(
     size: int, under_way: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The letters stay, and no more are sent to where nothing comes back from; of large ones fewer
-    are under way."""
+    """A silent peer ends the redrive and the letters stay; fewer large ones are in flight."""
     monkeypatch.setattr(redriving, "ANSWER_TIMEOUT_S", 0.01)
     monkeypatch.setattr(redriving, "PLACE_BYTES", 8)
     store, peers = DeadLetterStore(tmp_path), ClientPool()
     letters = [DeadLetter(P, "work", "no", at_ms=0, record=b"x" * size)] * 40
     await store.append(P, letters)
-    silent = socket.create_server(("127.0.0.1", 0))  # the kernel accepts, and nobody reads
+    # The kernel accepts connections, but nothing reads them.
+    silent = socket.create_server(("127.0.0.1", 0))
     port = silent.getsockname()[1]
     request = wire.RedriveRequest(selection=some(), replay="1")
     request.instances.add(stage="work", sidecar_endpoint=f"127.0.0.1:{port}")
@@ -207,8 +206,7 @@ async def test_a_peer_that_never_answers_ends_the_redrive(
 
 @pytest.mark.asyncio
 async def test_a_dry_run_tells_who_would_not_go(tmp_path: Path) -> None:
-    """A letter without its record, and one whose stage is gone, unless it may begin elsewhere; the
-    letters are not marked as sent."""
+    """A dry run counts letters without a record or a stage, and marks none as sent."""
     store, peers = DeadLetterStore(tmp_path), ClientPool()
     whole = DeadLetter(P, "work", "no", at_ms=0, record=b"x")
     letters = [whole, whole, replace(whole, stage="former")]
@@ -231,7 +229,7 @@ async def test_a_dry_run_tells_who_would_not_go(tmp_path: Path) -> None:
 
 @pytest.mark.asyncio
 async def test_letters_that_come_back_are_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Who is refused may come again; there is room when one has ended."""
+    """A redelivery beyond the byte limit is rejected as busy, and succeeds once there is room."""
     monkeypatch.setattr(returning, "RETURNS_BYTES_MAX", 1_000)
     table, posted = RoutingTable(), asyncio.Queue[Redeliver]()
     table.swap(Routes(Table(pipelines={P: Pipeline(P, 1, {}, (), ())})))
@@ -253,7 +251,7 @@ async def test_letters_that_come_back_are_bounded_in_bytes(monkeypatch: pytest.M
 
 @pytest.mark.asyncio
 async def test_a_mistake_is_refused_and_touches_nothing(world: World) -> None:
-    """A filter that is no predicate, a pipeline that is not named, a stage that nobody runs."""
+    """An invalid filter or a missing pipeline is rejected, and drops nothing."""
     await world.run()
     await world.finished()
     stub = world.letters()
@@ -266,7 +264,7 @@ async def test_a_mistake_is_refused_and_touches_nothing(world: World) -> None:
 
 @pytest.mark.asyncio
 async def test_a_full_shelf_blocks_its_stage_and_says_so(world: World) -> None:
-    """Nothing is dropped; when there is room again everything goes on."""
+    """A full dead-letter store blocks its stage without loss, until there is room again."""
     world.refused = {3, 4, 5, 6, 7}
     await world.run(deadLetters={"bytes": "64KiB"})
 

@@ -52,7 +52,7 @@ class Sidecar:
         return [(one / name).read_bytes() for one in (self.own, self.workers[2]) for name in names]
 
     async def start(self, router: IssuingRouter) -> bool:
-        """Do what a sidecar does when it starts; return whether the router then accepts it."""
+        """Run a sidecar's startup, and return whether the router then accepts it."""
         settings = SidecarSettings(cluster_endpoint=router.address, join=f"@{self.token}")
         security = await own_identity(settings, self.own, "etl", self.workers)
         assert security is not None
@@ -100,7 +100,7 @@ async def test_a_revoked_sidecar_joins_only_with_a_new_token(
         await sidecar.give_token(router)
 
         async def told_to_wait() -> bool:
-            with suppress(UnauthenticatedError):  # the router has not loaded the token yet
+            with suppress(UnauthenticatedError):  # The router has not loaded the token yet.
                 with pytest.raises(RefusedError, match="may join again in"):
                     await sidecar.start(router)
                 return True
@@ -109,7 +109,7 @@ async def test_a_revoked_sidecar_joins_only_with_a_new_token(
         await wait_until(told_to_wait, "the sidecar to ask", timeout_seconds=60)
         assert sidecar.files() == original
 
-        for module in (authority_module, identity_service):  # instead of five minutes
+        for module in (authority_module, identity_service):  # Skip the wait of five minutes.
             monkeypatch.setattr(module, "SKEW_S", 0.0)
         await sidecar.start_until_accepted(router)
         assert not set(sidecar.files()) & set(original)
@@ -124,17 +124,18 @@ async def test_the_routers_reject_a_token_that_predates_the_revocation(
         assert await sidecar.start(router)
         async with router.channel(ANN) as channel:
             await IdentityClient(channel).revoke("sidecar", "etl", namespace="default", reason="")
-        monkeypatch.setattr(identity_service, "SKEW_S", -60.0)  # the five minutes have passed
+        # Pretend that the five minutes have passed.
+        monkeypatch.setattr(identity_service, "SKEW_S", -60.0)
 
         async def rejected() -> bool:
             return not await sidecar.start(router)
 
         await wait_until(rejected, "the revocation to take effect", timeout_seconds=60)
-        (sidecar.own / USED_TOKEN).unlink()  # earlier releases did not write it
+        (sidecar.own / USED_TOKEN).unlink()  # Earlier releases did not write this file.
         with pytest.raises(RefusedError, match="revoked after this join token was created"):
             await sidecar.start(router)
 
-        # What a sidecar of any release sends once its certificate has expired.
+        # A sidecar of any release sends this request once its certificate has expired.
         settings = SidecarSettings(cluster_endpoint=router.address, join=f"@{sidecar.token}")
         request = JoinRequest(request=request_for(new_key()), name="etl")
         with pytest.raises(RefusedError, match="revoked after this join token was created"):

@@ -1,4 +1,4 @@
-"""References to secrets, filled in by real sidecars for services of the SDK."""
+"""Secret references, resolved by real sidecars for SDK services."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ STAGES = [
 
 
 def mount(folder: Path, password: str) -> None:
-    """Put a secret in place as the kubelet does: a new folder, and a symlink that turns to it."""
+    """Mount a secret as the kubelet does, by switching a symlink to a new directory."""
     new = folder / "pg" / f"..{password}"
     new.mkdir(parents=True)
     (new / "password").write_text(f"{password}\n")
@@ -39,9 +39,7 @@ def mount(folder: Path, password: str) -> None:
 async def test_a_stage_waits_for_its_secret_and_takes_up_a_new_one(
     router, sidecar, tmp_path: Path, streams: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Nobody but the services sees values; the routers are told the reference, and the log says
-    once that there is no value.
-    """
+    """Only services see a secret's value; routers see the reference, and its absence logs once."""
     folder = tmp_path / "secrets"
     folder.mkdir()
     keys, urls = [], []
@@ -92,7 +90,7 @@ async def test_a_stage_waits_for_its_secret_and_takes_up_a_new_one(
 async def test_a_secret_that_has_come_is_not_told_as_missing(
     router, sidecar, tmp_path: Path, streams: str
 ) -> None:
-    """Though calls have failed for want of it; their failures are no news of the service."""
+    """Once a secret appears, the stage no longer reports the calls that failed without it."""
     written: list[int] = []
     folder = tmp_path / "secrets"
     folder.mkdir()
@@ -134,7 +132,7 @@ async def test_a_secret_that_has_come_is_not_told_as_missing(
 async def test_a_service_that_tells_its_secret_is_not_repeated(
     router, sidecar, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog
 ) -> None:
-    """Neither in dead letters nor in what the routers hear."""
+    """A secret that a service echoes is redacted from dead letters, heartbeats and the log."""
     monkeypatch.setenv("PGPASSWORD", "hunter-2")
 
     @source(bounded=True)

@@ -1,4 +1,4 @@
-"""Spilled frames on a real disk: back as they were, gone when nobody needs them."""
+"""Spilled frames on a real disk are read back unchanged, and deleted when unneeded."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ FRAME = frame_of("a1", "b1", keyed=True)
 
 
 class Shell:
-    """Hears what a spool answers, or that the process must end."""
+    """A collector of a spool's events and fatal errors."""
 
     def __init__(self, directory: Path) -> None:
         self.heard: asyncio.Queue[Event | BaseException] = asyncio.Queue(16)
@@ -30,7 +30,7 @@ class Shell:
 
 @pytest.mark.asyncio
 async def test_a_frame_comes_back_as_it_was(tmp_path: Path) -> None:
-    """With every column; and when it is forgotten, its file is gone."""
+    """A frame is read back with every column, and forgetting it deletes its file."""
     shell = Shell(tmp_path / "spill")
     shell.spool.spill(SpillFrame(7, FRAME))
     assert await shell.answer() == FrameSpilled(7)
@@ -46,7 +46,7 @@ async def test_a_frame_comes_back_as_it_was(tmp_path: Path) -> None:
 
 @pytest.mark.asyncio
 async def test_a_disk_that_refuses_is_told_and_tried_again(tmp_path: Path) -> None:
-    """Nothing of the frame stays behind."""
+    """A failed spill is reported, and a later one succeeds."""
     blocked = tmp_path / "spill"
     shell = Shell(blocked)
     blocked.write_text("in the way")
@@ -63,7 +63,9 @@ async def test_a_disk_that_refuses_is_told_and_tried_again(tmp_path: Path) -> No
 @pytest.mark.parametrize("damage", ["flipped", "cut", "gone"])
 @pytest.mark.asyncio
 async def test_a_damaged_frame_ends_the_process(tmp_path: Path, damage: str) -> None:
-    """Whoever sent its records still has them; going on without them would lose them."""
+    """A damaged frame is fatal, so that its senders redeliver the records instead of losing
+    them.
+    """
     shell = Shell(tmp_path)
     shell.spool.spill(SpillFrame(1, FRAME))
     await shell.answer()
@@ -83,7 +85,7 @@ async def test_a_damaged_frame_ends_the_process(tmp_path: Path, damage: str) -> 
 
 @pytest.mark.asyncio
 async def test_what_a_former_life_left_is_deleted(tmp_path: Path) -> None:
-    """No promise rests on it; what is not ours stays."""
+    """Frames of a previous run are deleted at startup, and other files are kept."""
     (tmp_path / "12.frame").write_bytes(b"old")
     (tmp_path / "notes.txt").write_text("mine")
     shell = Shell(tmp_path)

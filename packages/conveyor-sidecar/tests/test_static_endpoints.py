@@ -1,6 +1,6 @@
-"""Services that only a document names: TLS, tokens, and where their names may lead.
+"""Services with static endpoints: TLS, tokens, and the addresses that their names may have.
 
-Names are answered by a double, and no connection leaves loopback whatever the sidecar asks for.
+Names are resolved by a fake, and no connection leaves loopback, whatever the sidecar requests.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _ON_LOOPBACK = re.compile(r"(ipv[46]:)?((127\.0\.0\.1|\[::1]|\[::ffff:127\.0\.0\
 
 
 class Network:
-    """What names lead to, and which channels were asked for."""
+    """Fake name resolution, and a record of the requested channels."""
 
     def __init__(self) -> None:
         self.names: dict[str, list[str]] = {}
@@ -50,7 +50,7 @@ class Network:
 
 @pytest.fixture
 def closed_port() -> Iterator[int]:
-    """A port of ours that refuses."""
+    """Yield a reserved port that refuses connections."""
     with socket.socket() as held:
         held.bind(("127.0.0.1", 0))
         yield held.getsockname()[1]
@@ -58,7 +58,7 @@ def closed_port() -> Iterator[int]:
 
 @pytest_asyncio.fixture
 async def network(monkeypatch: pytest.MonkeyPatch, closed_port: int) -> Network:
-    """A channel to anything but loopback is noted, and leads to `closed_port` instead."""
+    """Record every channel, and redirect those beyond loopback to `closed_port`."""
     made = Network()
 
     async def getaddrinfo(host: str, port: int | None, **_: int) -> list[tuple[Any, ...]]:
@@ -94,7 +94,7 @@ async def numbers(resume: int | None) -> AsyncIterator[tuple[int, int]]:
 
 
 class Pipeline:
-    """Ten numbers, from a service beside the sidecar `a` to the sink that a document names."""
+    """A pipeline that sends ten numbers from sidecar `a` to a sink with a static endpoint."""
 
     def __init__(self, router: Any, folder: Path) -> None:
         self._router = router
@@ -104,7 +104,7 @@ class Pipeline:
 
     @asynccontextmanager
     async def to(self, sidecar: Any, name: str = "shop", **spec: Any) -> AsyncIterator[None]:
-        """Run it; at the end of the block it has to come to its end, without a dead letter."""
+        """Run the pipeline, which must complete without dead letters after the block."""
         router, whole = self._router, self._router.table
         head = {"apiVersion": "conveyor/v1", "kind": "Sink", "metadata": {"name": name}}
         document = ServiceDocument.of({**head, "spec": spec})
@@ -136,7 +136,7 @@ class Pipeline:
         assert not list(read_dead_letters(self._folder / "a" / "dead-letters" / "default~p"))
 
     async def tells(self, pattern: str) -> None:
-        """Wait until the routers hear this of a stage."""
+        """Wait until a stage reports an error that matches the pattern."""
         heartbeats = self._router.heartbeats
         await self._router.until(
             lambda: any(
@@ -153,7 +153,7 @@ def pipeline(router, tmp_path: Path) -> Pipeline:
 
 
 class Shop(grpc.aio.ServerInterceptor):
-    """A sink without our SDK that notes the token of every call, whatever its method."""
+    """A plain gRPC sink that records the token of every call, for any method."""
 
     def __init__(self, token: str = "") -> None:
         self.token = token
@@ -190,7 +190,7 @@ class Shop(grpc.aio.ServerInterceptor):
 
 
 def issued(authority: Authority) -> tuple[bytes, bytes]:
-    """A key, and its certificate for the name `sidecar.test`."""
+    """Return a key and its certificate for the name `sidecar.test`."""
     key, who = new_key(), Principal(Role.SIDECAR, "shop", "default")
     return key_pem(key), authority.issue(who, key.public_key(), "test", time.time())
 
@@ -205,7 +205,7 @@ async def until(test: Callable[[], object]) -> None:
 async def test_records_wait_until_authority_certificate_and_token_are_right(
     network: Network, pipeline: Pipeline, sidecar, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Each is mended while everything runs, and each time the routers hear what is wrong."""
+    """Each credential problem is reported to the routers, and can be fixed without a restart."""
     authority, shop, secrets = Authority.create(time.time()), Shop(REMOTE), pipeline.secrets
     network.names["shop.test"] = ["127.0.0.1"]
     key, certificate = issued(authority)
@@ -267,7 +267,7 @@ async def test_a_service_of_the_sdk_takes_the_document_s_token_on_the_stream_car
 async def test_a_name_that_leads_to_a_link_local_address_is_not_connected_to(
     network: Network, pipeline: Pipeline, sidecar
 ) -> None:
-    """Once it has others, too, gRPC is given these alone, and never the name."""
+    """gRPC gets only a name's allowed addresses, and never the name itself."""
     shop = Shop()
     network.names["shop.test"] = ["169.254.7.7"]
     async with shop.served() as port, pipeline.to(sidecar, endpoint=f"shop.test:{port}"):
@@ -283,7 +283,7 @@ async def test_a_name_that_leads_to_a_link_local_address_is_not_connected_to(
 async def test_a_service_that_comes_back_is_looked_up_anew(
     network: Network, pipeline: Pipeline, sidecar, free_port: int
 ) -> None:
-    """Its name has turned bad meanwhile, and then good again."""
+    """A reconnect resolves and validates the name again."""
     first, second = Shop("it takes nothing"), Shop()
     network.names["shop.test"] = ["127.0.0.1"]
     async with AsyncExitStack() as later, pipeline.to(sidecar, endpoint=f"shop.test:{free_port}"):
@@ -302,7 +302,7 @@ async def test_a_service_that_comes_back_is_looked_up_anew(
 async def connecting(
     static: StaticEndpoint, secret: str = ""
 ) -> AsyncIterator[tuple[ClientPool, Callable[[], str]]]:
-    """Give a pool that connects to an endpoint, and what tells why it has not."""
+    """Yield a pool that connects to an endpoint, and a function that returns its problem."""
     pool = ClientPool(pinned_only=True)
     statics = StaticEndpoints(pool, lambda _: secret)
     statics.update([static])
@@ -341,7 +341,7 @@ async def test_what_cannot_be_registered_cannot_be_resolved_to(
 async def test_a_name_is_followed_but_not_from_another_machine_to_loopback(
     network: Network, closed_port: int
 ) -> None:
-    """While the name server is away, the last addresses hold."""
+    """A remote name may move, but not to loopback, and keeps its addresses while DNS is down."""
     network.names["shop.test"] = [ELSEWHERE]
     async with connecting(StaticEndpoint(f"shop.test:{closed_port}")) as (_, problem):
         await until(problem)
@@ -366,7 +366,7 @@ async def test_a_name_may_have_addresses_of_both_families(network: Network) -> N
 @pytest.mark.asyncio
 @pytest.mark.parametrize("tls", [None, {"serverName": "shop.test"}])
 async def test_a_certificate_has_to_have_the_name(network: Network, tls: Any) -> None:
-    """That of the endpoint, or `serverName`; this one has neither."""
+    """A certificate that matches neither the endpoint's name nor `serverName` is rejected."""
     authority, shop = Authority.create(time.time()), Shop()
     network.names["other.test"] = ["127.0.0.1"]
     async with shop.served(grpc.ssl_server_credentials([issued(authority)])) as port:
@@ -375,7 +375,8 @@ async def test_a_certificate_has_to_have_the_name(network: Network, tls: Any) ->
         async with connecting(static, authority.pem.decode()) as (pool, problem):
             await until(problem)
             assert re.search("(?i)hostname|peer name", problem()), problem()
-            assert pool.plain_hosts(static.name) == ()  # so no stream carrier either
+            # The stream transport is therefore not used either.
+            assert pool.plain_hosts(static.name) == ()
     assert not shop.shown
 
 
@@ -394,7 +395,7 @@ async def test_what_is_no_pem_is_told_and_ends_nothing(network: Network, keys: l
 
 @pytest.mark.asyncio
 async def test_another_machine_cannot_offer_a_socket_of_this_one(network: Network) -> None:
-    """And its offer of a port is taken up at the pinned address, not at its name."""
+    """A remote Unix socket offer is ignored, and a port offer uses the pinned address."""
     listener = StreamListener(SERVICES_PURPOSE, lambda *_: lambda _: None)
     for place, tried in ((await listener.listen_unix(), []), ("tcp:1", [f"stream {ELSEWHERE}"])):
 

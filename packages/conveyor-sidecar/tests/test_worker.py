@@ -1,4 +1,4 @@
-"""What each process of a sidecar takes on, and what all of them say together."""
+"""How a sidecar's worker processes divide services and merge their metrics."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ def service(endpoint: str, kind: int = info_pb2.KIND_SINK, **said: object) -> wi
 
 
 def takers(found: wire.LocalService, count: int = 4) -> list[int]:
-    """Return the processes that have a part in a service."""
+    """Return the workers that handle a service."""
     return [number for number in range(1, count + 1) if Worker(number, count, "a").part_of([found])]
 
 
 def test_one_process_alone_calls_a_service() -> None:
-    """Another one for each of the next ports, and all services of a port together."""
+    """Consecutive ports go to different workers, and all services of a port to the same one."""
     assert [takers(service(f"127.0.0.1:{port}")) for port in range(50_052, 50_057)] == [
         [4],
         [1],
@@ -46,7 +46,7 @@ def test_one_process_alone_calls_a_service() -> None:
 
 
 def test_every_process_reads_from_a_source() -> None:
-    """But one that is pushed to has its records from the port that applications know."""
+    """Every worker reads a source, but only the first receives pushes, on the known port."""
     assert takers(service("127.0.0.1:50051", info_pb2.KIND_SOURCE)) == [1, 2, 3, 4]
     assert takers(service("127.0.0.1:50051", info_pb2.KIND_SOURCE, push=True)) == [1]
 
@@ -58,7 +58,7 @@ def test_a_process_alone_has_everything() -> None:
 
 
 def test_the_metrics_of_all_are_one_page() -> None:
-    """Each family once, as Prometheus wants it, and each series with its process."""
+    """The merged page has each metric family once, and labels each series with its worker."""
     head = "# HELP a_total Some.\n# TYPE a_total counter\n"
     pages = {
         2: f'{head}a_total{{stage="x"}} 2.0\n'.encode(),
@@ -72,7 +72,7 @@ def test_the_metrics_of_all_are_one_page() -> None:
 
 @pytest.mark.processes
 def test_a_further_process_ends_with_the_first_whatever_that_has_not_read(tmp_path: Path) -> None:
-    """A death with an answer unread breaks the connection instead of ending it."""
+    """A worker exits even if unread data makes the supervisor's death a connection reset."""
     settings = SidecarSettings(cluster_endpoint="127.0.0.1:1", data_dir=tmp_path, grpc_port=0)
     beginning = pickle.dumps((settings, Worker(2, 2, "a")))
     ours, theirs = socket.socketpair()
@@ -96,7 +96,7 @@ def test_a_further_process_ends_with_the_first_whatever_that_has_not_read(tmp_pa
 async def test_a_further_process_has_the_token_from_nowhere_but_its_settings(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Who may look at processes does not see it; secrets that manifests name are there."""
+    """A worker's environment and command line omit the join token, but keep other secrets."""
     monkeypatch.setenv("CONVEYOR_JOIN", "marked-token")
     monkeypatch.setenv("PGPASSWORD", "named")
     settings = SidecarSettings(cluster_endpoint="127.0.0.1:1", data_dir=tmp_path, workers=2)

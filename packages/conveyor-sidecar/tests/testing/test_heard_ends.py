@@ -1,4 +1,4 @@
-"""The law that what a reader has heard ended is never sent again, held to an engine on a bench."""
+"""The simulator's invariant that an acknowledged record is never resent, on one engine."""
 
 from dataclasses import replace
 
@@ -22,7 +22,7 @@ from sidecar_harness.sidecar_rules import SidecarRules
 
 
 class WatchedReader(Harness):
-    """A source sidecar that is held to the rules; its records go to another one."""
+    """A source sidecar whose messages to a remote sink are checked against the invariants."""
 
     def __init__(self) -> None:
         super().__init__(linger_ms=0)
@@ -33,7 +33,7 @@ class WatchedReader(Harness):
         self.link = self.link_up()
 
     def do(self, event: Event, after_ms: int = 0) -> list[Effect]:
-        """See `Harness`; the rules hear of it all."""
+        """Handle an event, and pass it and the resulting messages to the checker."""
         self.rules.hears(event)
         super().do(event, after_ms)
         for effect in self.got(SendLaneMessage):
@@ -41,24 +41,24 @@ class WatchedReader(Harness):
         return self.effects
 
     def assign(self, term: int, revision: int) -> None:
-        """It reads partition 0 under this term."""
+        """Assign partition 0 under this term."""
         mine = SourcePartition("reader", 0, "0", term=term)
         runs = {"reader": "me", "k": "other"}
         self.table("reader>k", runs, revision=revision, partitions=(mine,), stable_offsets=True)
 
     def batch(self, *names: str) -> None:
-        """The source sends records, from its offset 0 on."""
+        """Deliver records from the source, starting at offset 0."""
         offsets, position = write_u64(range(len(names))), len(names).to_bytes(8, "big")
         body, lengths = records_of(*names)
         self.do(SourceBatchRead(self.source, self.stream, "0", body, lengths, position, offsets))
 
     def sent(self) -> list[tuple[int, bytes]]:
-        """The sequence and the records of each frame that has just left."""
+        """Return the sequence and the body of each frame that the last event sent."""
         return [(frame.sequence, frame.body) for frame in self.said().data]
 
 
 def test_a_record_that_is_read_again_may_end_once_more() -> None:
-    """What a broken link did not deliver goes first when it is resumed, and ends by itself."""
+    """A record that is read again may be sent again, but not after its second acknowledgement."""
     reader = WatchedReader()
     reader.batch("a")
     reader.do(LinkDown(reader.link))
@@ -79,12 +79,13 @@ def test_a_record_that_is_read_again_may_end_once_more() -> None:
 
 
 def test_a_record_that_has_ended_before_its_frame_is_not_sent_again() -> None:
-    """A consumer has told of a part; the rest may go elsewhere, and that part may not."""
+    """After a partial acknowledgement, only the rest of the frame may be resent."""
     reader = WatchedReader()
     reader.batch("a", "b")
     frame = reader.said().data[0]
     part = PartlyDone(1, [(0, 0)])
-    for _ in range(2):  # A part is told again whenever more of its frame has ended.
+    # A partial acknowledgement is repeated whenever more of its frame completes.
+    for _ in range(2):
         reader.hear(reader.link, LaneMessage(done=[Done(1, 0, [], (part,))]))
     reader.rules.says(LaneMessage(data=[replace(frame.select([1]), sequence=2)]))
     with pytest.raises(Broken, match="me sends a on reader>k again"):

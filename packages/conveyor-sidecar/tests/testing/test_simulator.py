@@ -1,4 +1,4 @@
-"""The simulated worlds: clean, repeatable, and told so that a failure can be replayed."""
+"""Simulations pass, are deterministic, and print enough to replay a failure."""
 
 import os
 import subprocess
@@ -16,19 +16,19 @@ from sidecar_harness.scenario import BROKEN, CALM, FAULTS, LOSSY, SEEK, scenario
 
 @pytest.mark.long
 def test_seeds_are_clean() -> None:
-    """The engine keeps its laws in a hundred worlds of every kind."""
+    """The engine keeps its invariants for a hundred seeds."""
     problems = {o.seed: o.problem for o in simulator.run_seeds(0, 100, 1, 60) if o.problem}
     assert problems == {}
 
 
 def test_every_fault_occurs_in_the_first_seeds() -> None:
-    """A fault that no seed has is a fault that nobody tests."""
+    """The first hundred seeds cover every kind of fault."""
     kinds = {kind for seed in range(100) for kind in scenario(seed).faults}
     assert kinds == {*FAULTS, BROKEN, *CALM, LOSSY, SEEK}
 
 
 def test_every_kind_of_edge_occurs_in_the_first_seeds() -> None:
-    """Fan-out, fan-in, split ways, conditions, every order and every way to be slow."""
+    """The first seeds cover fan-out, fan-in, routes, conditions, and every order and policy."""
     worlds = [scenario(seed) for seed in range(100)]
     stages = [world.stages.values() for world in worlds]
     assert any(len(stage.targets) > 1 for some in stages for stage in some)
@@ -43,7 +43,7 @@ def test_every_kind_of_edge_occurs_in_the_first_seeds() -> None:
 
 @pytest.mark.slow
 def test_a_seed_reproduces_everything() -> None:
-    """The digest of a world depends on its seed alone, not on the process or its hashes."""
+    """A run's digest depends only on its seed, not on the process or its hash seed."""
     code = "from sidecar_harness.simulator import run; print([run(s).digest for s in (3, 8)])"
     harness = str(Path(simulator.__file__).parents[1])
     digests = {
@@ -60,7 +60,7 @@ def test_a_seed_reproduces_everything() -> None:
 
 
 def test_the_command_tells_the_tale_of_a_seed(capsys: pytest.CaptureFixture[str]) -> None:
-    """One seed is replayed with everything that happened."""
+    """`--seed` replays one seed and prints all its events."""
     assert simulator.main(["--seed", "1"]) == 0
     told = capsys.readouterr().out
     assert "TableChanged" in told
@@ -68,7 +68,7 @@ def test_the_command_tells_the_tale_of_a_seed(capsys: pytest.CaptureFixture[str]
 
 
 def test_the_command_counts_seeds_and_faults(capsys: pytest.CaptureFixture[str]) -> None:
-    """The sum says how much was tried."""
+    """The summary says how many seeds ran."""
     assert simulator.main(["--seeds", "3", "--first", "5"]) == 0
     told = capsys.readouterr().out
     assert told.startswith("3 seeds, ")
@@ -76,26 +76,26 @@ def test_the_command_counts_seeds_and_faults(capsys: pytest.CaptureFixture[str])
 
 
 def test_a_spent_budget_ends_the_run() -> None:
-    """The time is bounded, however many seeds were asked for."""
+    """The time budget ends a run, however many seeds were requested."""
     assert list(simulator.run_seeds(0, 10**6, 1, 0.0)) == []
 
 
 @pytest.mark.slow
 def test_two_jobs_run_all_seeds_in_order() -> None:
-    """Processes share the work and lose none of it."""
+    """Parallel jobs run every seed, and return the results in order."""
     seeds = [outcome.seed for outcome in simulator.run_seeds(7, 9, 2, 60)]
     assert seeds == list(range(7, 16))
 
 
 def test_the_ledger_refuses_a_commit_ahead_of_the_sinks() -> None:
-    """The law itself: a position may not pass a record that has not ended."""
+    """The ledger rejects a position that passes an unacknowledged record."""
     plan = next(s for s in map(scenario, range(1_000)) if _has_an_end(s.seed))
     with pytest.raises(Broken, match="committed ahead of the sinks"):
         Ledger(plan).commit("p0", 1, False)
 
 
 def test_the_ledger_misses_what_is_lost() -> None:
-    """At the end every record must be somewhere."""
+    """The ledger's final check detects a lost record."""
     plan = next(s for s in map(scenario, range(1_000)) if _has_an_end(s.seed))
     with pytest.raises(Broken, match="a record is lost"):
         Ledger(plan).check_end()

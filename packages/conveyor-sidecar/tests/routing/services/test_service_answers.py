@@ -1,4 +1,4 @@
-"""Answers of services against the contract: what breaks it is refused with a sentence."""
+"""Service responses that violate the contract are rejected with a reason."""
 
 from __future__ import annotations
 
@@ -50,13 +50,13 @@ def test_a_good_answer_is_taken_apart() -> None:
     ],
 )
 def test_a_transform_that_breaks_the_contract(fields: dict[str, object], reason: str) -> None:
-    """Nothing of such an answer is used."""
+    """An invalid transform response is rejected entirely."""
     with pytest.raises(ProtocolError, match=reason):
         transform_answer(transformed(**fields), 3)
 
 
 def test_an_unspecified_failure_means_retry_and_texts_are_bounded() -> None:
-    """Services may say little, or far too much."""
+    """A failure without a kind means retry, and overlong details are truncated."""
     failures = [
         record_pb2.Failure(index=0, detail="d" * 100_000),
         record_pb2.Failure(index=0, reason="again"),
@@ -77,7 +77,7 @@ def batch(**fields: object):
 
 
 def test_the_position_of_a_batch_is_that_of_its_last_record_or_tombstone() -> None:
-    """Reading resumes after everything that the batch named."""
+    """Reading resumes after the batch's last record, even if that was oversize."""
     large = source_pb2.Oversize(before=2, position=b"3", size=10, sha256=b"s" * 32)
     records = {"records": [RECORD, RECORD], "positions": [b"1", b"2"]}
     assert source_position(batch(**records), stable=False) == b"2"
@@ -87,7 +87,7 @@ def test_the_position_of_a_batch_is_that_of_its_last_record_or_tombstone() -> No
 
 
 def test_stable_offsets_resume_at_the_next_offset() -> None:
-    """Eight bytes, big-endian, one after the highest, tombstones included."""
+    """The position is the highest offset plus one, including tombstones, as 8 big-endian bytes."""
     large = source_pb2.Oversize(before=1, offset=12, size=10)
     found = batch(records=[RECORD], offsets=[9], oversize=[large])
     assert source_position(found, stable=True) == (13).to_bytes(8, "big")
@@ -118,13 +118,13 @@ def test_stable_offsets_resume_at_the_next_offset() -> None:
 def test_positions_that_break_the_contract(
     fields: dict[str, object], stable: bool, reason: str
 ) -> None:
-    """A position that cannot be relied on is never committed."""
+    """An invalid position is never committed."""
     with pytest.raises(ProtocolError, match=reason):
         source_position(batch(**fields), stable=stable)
 
 
 def test_why_a_source_could_not_send_a_record_is_bounded() -> None:
-    """A stranger's texts; they lie on disk later."""
+    """A source's reason and detail are truncated, because they are stored on disk."""
     unfit = source_pb2.Oversize(before=0, reason="r" * 5_000, detail="d" * 50_000)
     ((named,), _) = tombstones(batch(oversize=[unfit]), stable=False)
     assert (len(named.reason), len(named.detail)) == (1_024, 8_192)
