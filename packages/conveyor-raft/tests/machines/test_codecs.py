@@ -1,4 +1,4 @@
-"""How commands become bytes: by the machine, by its type, or as plain values."""
+"""Command encoding: by the machine's own codec, by `command_type`, or as plain values."""
 
 from __future__ import annotations
 
@@ -32,13 +32,12 @@ class Typed:
 
 
 def test_a_machine_with_a_codec_is_its_own_codec() -> None:
-    """What it has, nobody else does."""
     machine = KeyValueStateMachine()
     assert command_codec(machine) is machine
 
 
 def test_a_command_type_makes_json_that_is_checked_both_ways() -> None:
-    """Models, unions of models, dataclasses; what is none of them is refused."""
+    """`command_type` encodes models, unions and dataclasses as validated JSON."""
     codec = command_codec(Typed())
     for command in (Add(amount=3), Clear()):
         assert codec.decode_command(codec.encode_command(command)) == command
@@ -55,7 +54,7 @@ def test_a_command_type_makes_json_that_is_checked_both_ways() -> None:
     "command", [None, True, 7, 0.5, "text", b"bytes", ("ann", 5), [1, 2], {"a": (1, None)}]
 )
 def test_without_either_commands_are_plain_values(command: object) -> None:
-    """They come back equal, and of the same type."""
+    """Plain commands round-trip with their value and type."""
     codec = command_codec(object())
     assert isinstance(codec, PlainCommands)
     again = codec.decode_command(codec.encode_command(command))
@@ -63,7 +62,7 @@ def test_without_either_commands_are_plain_values(command: object) -> None:
 
 
 def test_what_is_no_plain_value_is_refused_with_the_remedy() -> None:
-    """Before it is proposed; and bytes of something else are never guessed at."""
+    """Unsupported values and unknown bytes are rejected with the remedy."""
     with pytest.raises(ValueError, match="define command_type"):
         PlainCommands().encode_command(object())
     with pytest.raises(ValueError, match="upgrade this node"):

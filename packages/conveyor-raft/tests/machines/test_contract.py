@@ -1,4 +1,4 @@
-"""Our state machines keep what every state machine promises: the public conformance kit."""
+"""The built-in state machines pass the public conformance checks."""
 
 from __future__ import annotations
 
@@ -53,5 +53,4 @@ ROUTER = [
 )
 @pytest.mark.parametrize("check", MACHINE_CHECKS, ids=lambda check: check.__name__)
 async def test_machine(check: MachineCheck, make: MakeMachine, commands: Sequence[Any]) -> None:
-    """What the check's own docstring says."""
     await check(make, commands)

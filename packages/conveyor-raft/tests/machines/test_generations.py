@@ -1,4 +1,4 @@
-"""A state is replaced through the log: whole or not at all, at the same entry, and noticeably."""
+"""Restoring state through the log is atomic and starts a new generation."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from conveyor_raft.machines.snapshotting import snapshot_bytes
 
 
 class Log:
-    """Applies commands one after the other, through their bytes."""
+    """Applies commands in order, encoding and decoding each."""
 
     def __init__(self, machine: Any = None) -> None:
         self.layer: SessionLayer[Any, Any, Any] = SessionLayer(machine or KeyValueStateMachine())
@@ -56,7 +56,7 @@ class Log:
 
 
 class Noting(KeyValueStateMachine):
-    """Remembers the indexes it saw, and the generations it was told of."""
+    """Records the indexes and generations that it sees."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -82,20 +82,19 @@ COMMANDS = [
 
 @pytest.mark.parametrize("command", COMMANDS)
 def test_steps_survive_the_log(command: Any) -> None:
-    """What is proposed is what is applied."""
     assert decode_generation_command(encode_generation_command(command)) == command
 
 
 @pytest.mark.parametrize("command", COMMANDS)
 def test_a_step_that_was_cut_is_refused(command: Any) -> None:
-    """Never guessed at; a piece may have any data."""
+    """A truncated restore command is rejected."""
     data = encode_generation_command(command)
     with pytest.raises(ValueError, match="cannot decode"):
         decode_generation_command(data[:8])
 
 
 def test_a_restored_state_replaces_the_present_one_and_counts_up() -> None:
-    """Everything after the backup is undone, at one entry; the generation says so."""
+    """A restore undoes all later changes at one entry and increments the generation."""
     log = Log(Noting())
     log.apply(KeyValueCommand.put("a", b"1"))
     backup = log.snapshot()
@@ -109,7 +108,7 @@ def test_a_restored_state_replaces_the_present_one_and_counts_up() -> None:
 
 
 def test_until_its_last_entry_nothing_is_visible() -> None:
-    """A restoration that is given up has changed nothing, and its end is refused."""
+    """An abandoned restore changes nothing and cannot be finished."""
     log = Log()
     backup = log.snapshot()
     log.apply(KeyValueCommand.put("a", b"1"))
@@ -124,7 +123,7 @@ def test_until_its_last_entry_nothing_is_visible() -> None:
 
 
 def test_sessions_end_with_their_generation() -> None:
-    """A client that goes on with a session learns that the world was replaced."""
+    """After a restore, an existing session raises SessionExpired."""
     log = Log()
     session = log.apply(OpenSession(60_000))
     backup = log.snapshot()
@@ -136,7 +135,7 @@ def test_sessions_end_with_their_generation() -> None:
 
 
 def test_visible_indexes_never_go_back_in_a_new_cluster() -> None:
-    """Its log begins at 1; what its machine sees begins above all that the former one gave out."""
+    """In a restored cluster, visible indexes start above all those of the old cluster."""
     old = Log()
     for _ in range(50):
         old.apply(KeyValueCommand.put("a", b"1"))
@@ -150,7 +149,7 @@ def test_visible_indexes_never_go_back_in_a_new_cluster() -> None:
 
 
 def test_a_generation_may_begin_with_the_state_as_it_is() -> None:
-    """As after a recovery: the state stays, sessions end, indexes leave a gap."""
+    """BeginGeneration keeps the state, ends sessions and leaves a gap in the indexes."""
     log = Log()
     log.apply(KeyValueCommand.put("a", b"1"))
     session = log.apply(OpenSession(60_000))
@@ -168,7 +167,7 @@ def refusal(log: Log, command: Any) -> str:
 
 
 def test_what_is_wrong_is_refused_and_changes_nothing() -> None:
-    """Missing, damaged, too much, too large, of another machine: the state stays as it was."""
+    """A restore with missing, corrupt, oversized or foreign data leaves the state unchanged."""
     log = Log()
     log.apply(KeyValueCommand.put("a", b"1"))
     data = log.snapshot()
@@ -198,7 +197,7 @@ def test_what_is_wrong_is_refused_and_changes_nothing() -> None:
 
 
 def test_a_piece_that_comes_twice_counts_once() -> None:
-    """Who does not know whether a piece was agreed to sends it again."""
+    """Resending a piece whose outcome is unknown is safe."""
     log = Log()
     data = log.snapshot()
     number = log.apply(BeginRestore(len(data), hashlib.sha256(data).digest(), 0, False))
@@ -208,7 +207,7 @@ def test_a_piece_that_comes_twice_counts_once() -> None:
 
 
 def test_a_restoration_goes_on_from_a_snapshot() -> None:
-    """A node that catches up by a snapshot in its middle ends where the others do."""
+    """A node that catches up by snapshot during a restore reaches the same state."""
     log, late = Log(), Log()
     log.apply(KeyValueCommand.put("a", b"1"))
     data = log.snapshot()
@@ -223,7 +222,7 @@ def test_a_restoration_goes_on_from_a_snapshot() -> None:
 
 
 def test_what_was_given_up_is_forgotten_with_time() -> None:
-    """A leader that died in the middle leaves nothing in the snapshots for ever."""
+    """An unfinished restore expires, so that it does not stay in snapshots forever."""
     log = Log()
     small = len(log.snapshot())
     number = log.apply(BeginRestore(1, b"d" * 32, 0, False))
@@ -235,7 +234,7 @@ def test_what_was_given_up_is_forgotten_with_time() -> None:
 
 
 def test_a_snapshot_says_its_generation_first() -> None:
-    """Backups read it without reading the state; a snapshot of before has the first one."""
+    """A snapshot's generation can be read from its first bytes, without the state."""
     log = Log()
     log.apply(BeginGeneration(7))
     head = describe_state(log.snapshot()[:HEAD_BYTES])
@@ -246,7 +245,7 @@ def test_a_snapshot_says_its_generation_first() -> None:
 
 
 def test_snapshots_of_before_generations_are_restored() -> None:
-    """A node may be updated in place."""
+    """A snapshot in the format that predates generations restores as generation 1."""
     log = Log()
     version_1 = b"\x01\x00" + (5).to_bytes(8, "little") + (0).to_bytes(4, "little")
     inner = KeyValueStateMachine()

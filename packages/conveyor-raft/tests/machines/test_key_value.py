@@ -1,4 +1,4 @@
-"""The key-value state machine: what each command does, and that bytes keep their meaning."""
+"""The key-value state machine: its commands and their stable encoding."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def test_put_and_delete_report_what_was_there() -> None:
 def test_compare_and_set(
     expected: bytes | None, value: bytes | None, changed: bool, state: dict[str, bytes]
 ) -> None:
-    """It changes the key only from the expected value; None stands for "absent"."""
+    """The key changes only if it has the expected value, where None means absent."""
     machine, results = applied(
         KeyValueCommand.put("a", b"1"), KeyValueCommand.compare_and_set("a", expected, value)
     )
@@ -65,7 +65,6 @@ def test_compare_and_set(
 
 
 def test_an_absent_key_can_be_claimed_once() -> None:
-    """Two claims, one winner."""
     claim = [KeyValueCommand.compare_and_set("lock", None, owner) for owner in (b"x", b"y")]
     machine, results = applied(*claim)
     assert [result.changed for result in results] == [True, False]
@@ -73,7 +72,7 @@ def test_an_absent_key_can_be_claimed_once() -> None:
 
 
 def test_a_snapshot_restores_everything() -> None:
-    """Empty keys, empty values and other alphabets included; equal states have equal bytes."""
+    """Snapshots keep empty and non-ASCII keys and values, and equal states have equal bytes."""
     machine, _ = applied(
         KeyValueCommand.put("", b"empty key"),
         KeyValueCommand.put("empty value", b""),
@@ -87,7 +86,7 @@ def test_a_snapshot_restores_everything() -> None:
 
 @pytest.mark.parametrize("data", [b"", b"\x07abc"])
 def test_unknown_versions_are_refused(data: bytes) -> None:
-    """Neither a command nor a snapshot of another release is guessed at."""
+    """A command or snapshot of an unknown version is rejected."""
     machine = KeyValueStateMachine()
     with pytest.raises(ValueError, match="run the release that wrote it"):
         machine.decode_command(data)
@@ -122,20 +121,19 @@ GOLDEN = {
 
 @pytest.mark.parametrize(("command", "text"), GOLDEN.values(), ids=GOLDEN)
 def test_the_bytes_of_a_command_are_fixed(command: KeyValueCommand, text: str) -> None:
-    """They are in logs: golden bytes, for each operation."""
+    """Each operation has golden bytes, because commands are stored in logs."""
     machine = KeyValueStateMachine()
     assert machine.encode_command(command).hex() == text.replace(" ", "")
     assert machine.decode_command(bytes.fromhex(text)) == command
 
 
 def test_there_are_golden_bytes_for_every_operation() -> None:
-    """A new operation brings its own."""
     assert {command.operation for command, _ in GOLDEN.values()} == set(KeyValueOperation)
 
 
-@pytest.mark.parametrize("cut", sorted({*range(2, 37)} - {19}))  # 19: the end of a pair
+@pytest.mark.parametrize("cut", sorted({*range(2, 37)} - {19}))  # A pair ends at byte 19.
 def test_a_part_of_a_snapshot_is_refused(cut: int) -> None:
-    """And what was there stays."""
+    """A truncated snapshot is rejected and leaves the state unchanged."""
     machine, _ = applied(put("aa", b"11"), put("bb", b"22", ttl_ms=9))
     data = snapshot_bytes(machine)
     assert len(data) == 37
@@ -146,7 +144,7 @@ def test_a_part_of_a_snapshot_is_refused(cut: int) -> None:
 
 
 def test_the_bytes_of_a_snapshot_are_fixed() -> None:
-    """They are on disks: golden bytes."""
+    """Snapshots have golden bytes, because they are stored on disk."""
     machine, _ = applied(put("b", b"2", ttl_ms=500), put("a", b""))
     text = "01 0100 00000000 0000000000000000 61 0100 01000000 f401000000000000 62 32"
     assert snapshot_bytes(machine).hex() == text.replace(" ", "")
@@ -162,7 +160,7 @@ def test_the_bytes_of_a_snapshot_are_fixed() -> None:
     ],
 )
 def test_what_cannot_be_written_is_refused(command: object, words: str) -> None:
-    """Before it is proposed."""
+    """An invalid command is rejected when it is encoded, before it is proposed."""
     with pytest.raises(ValueError, match=words):
         KeyValueStateMachine().encode_command(command)  # type: ignore[arg-type]
 
@@ -180,14 +178,12 @@ def test_what_cannot_be_written_is_refused(command: object, words: str) -> None:
     ],
 )
 def test_a_wrong_type_is_refused_where_the_command_is_made(make, words) -> None:
-    """Not when it is proposed, perhaps elsewhere."""
     with pytest.raises(TypeError, match=words):
         make()
 
 
 @pytest.mark.parametrize("cut", range(1, 31))
 def test_a_command_that_is_cut_short_is_refused(cut: int) -> None:
-    """Wherever it is cut."""
     machine = KeyValueStateMachine()
     data = machine.encode_command(KeyValueCommand.compare_and_set("k", b"old", b"new"))
     with pytest.raises(ValueError, match=r"truncated|but declares"):
@@ -195,7 +191,7 @@ def test_a_command_that_is_cut_short_is_refused(cut: int) -> None:
 
 
 def test_a_key_expires_by_the_time_of_the_log() -> None:
-    """At the first entry that is late enough, before that entry's own command."""
+    """A key expires at the first entry that is late enough, before that entry is applied."""
     machine = KeyValueStateMachine()
 
     def at(timestamp_ms: int, command: KeyValueCommand) -> KeyValueResult:
@@ -214,7 +210,7 @@ def test_a_key_expires_by_the_time_of_the_log() -> None:
 
 
 def test_a_lease_that_is_renewed_often_costs_no_memory() -> None:
-    """What was outlived is forgotten."""
+    """Superseded expiry times do not accumulate."""
     machine = KeyValueStateMachine()
     for time_ms in range(1_000):
         machine.apply(Entry(1, 1, time_ms, put("lease", b"x", ttl_ms=1_000_000)))
@@ -222,7 +218,7 @@ def test_a_lease_that_is_renewed_often_costs_no_memory() -> None:
 
 
 def test_ranges_are_read_in_order() -> None:
-    """From the start on, below the end, at most so many; also after changes."""
+    """Ranges include their start, exclude their end, obey the limit and reflect changes."""
     machine, _ = applied(*(put(key, key.encode()) for key in ("b/2", "a", "b/1", "c", "b")))
     state = machine.state
     assert [key for key, _ in state.range()] == ["a", "b", "b/1", "b/2", "c"]
@@ -238,7 +234,7 @@ def test_ranges_are_read_in_order() -> None:
 
 @pytest.mark.parametrize("prefix", ["", "a", "a/", "z\U0010ffff", "\U0010ffff", "\ud7ff"])
 def test_the_end_of_a_prefix(prefix: str) -> None:
-    """Above all keys with the prefix, and not above any other."""
+    """`prefix_end` is the smallest bound above all keys with the prefix."""
     end = prefix_end(prefix)
     assert within(prefix + "\U0010ffff" * 3, prefix, end)
     if end is not None:
@@ -271,7 +267,7 @@ COMMANDS = st.one_of(
 
 
 class Model:
-    """A dict of (value, end of life), read as the documentation reads."""
+    """A model of the documented behaviour: a dict of (value, expiry time)."""
 
     def __init__(self) -> None:
         self.data: dict[str, tuple[bytes, int | None]] = {}
@@ -307,7 +303,7 @@ class Model:
 @given(st.lists(st.tuples(COMMANDS, st.integers(0, 20), st.booleans()), max_size=40))
 @settings(max_examples=150, deadline=None)
 def test_it_does_what_a_dict_would(steps: list[tuple[KeyValueCommand, int, bool]]) -> None:
-    """Results, content, order, ends of life; by way of bytes, and of snapshots now and then."""
+    """Results, contents, order and expiry match the model, across encoding and snapshots."""
     model, machine, now_ms = Model(), KeyValueStateMachine(), 0
     for index, (command, passed_ms, restart) in enumerate(steps, 1):
         now_ms += passed_ms
@@ -334,7 +330,7 @@ def test_it_does_what_a_dict_would(steps: list[tuple[KeyValueCommand, int, bool]
 
 @pytest.mark.asyncio
 async def test_a_watcher_begins_with_what_is_there_and_sees_every_key_that_changes() -> None:
-    """Sets, deletions, ranges, expiries; of its own range only, the newest value of each."""
+    """A watcher gets the newest value of each key in its range after any kind of change."""
     machine, _ = applied(put("w/a", b"1"), put("x", b"1"))
     watcher = machine.watch_prefix("w/")
     assert await anext(watcher) == ("w/a", b"1")
@@ -358,7 +354,7 @@ async def test_a_watcher_begins_with_what_is_there_and_sees_every_key_that_chang
 
 @pytest.mark.asyncio
 async def test_a_restored_snapshot_is_a_change_of_what_it_changes() -> None:
-    """New keys, other values, and keys that are gone."""
+    """Restoring a snapshot reports added, changed and removed keys to watchers."""
     before, _ = applied(put("a", b"1"), put("b", b"1"), put("c", b"1"))
     after, _ = applied(put("b", b"2"), put("c", b"1"), put("d", b"1"))
     watcher = before.watch()
@@ -372,7 +368,7 @@ async def test_a_restored_snapshot_is_a_change_of_what_it_changes() -> None:
 
 @pytest.mark.asyncio
 async def test_a_watcher_that_is_too_slow_is_told_so(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Instead of missing something; what waits for it stays bounded."""
+    """A slow watcher gets KeyValueWatchOverrun instead of silently missing changes."""
     monkeypatch.setattr(watching, "PENDING_MAX", 3)
     machine = KeyValueStateMachine()
     watcher = machine.watch()
@@ -384,7 +380,7 @@ async def test_a_watcher_that_is_too_slow_is_told_so(monkeypatch: pytest.MonkeyP
 
 @pytest.mark.asyncio
 async def test_what_was_there_does_not_count_as_change(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A range may hold any number of keys; one that changes before it is read is told once."""
+    """Initial keys do not count toward the pending limit, and each is reported once."""
     monkeypatch.setattr(watching, "PENDING_MAX", 3)
     machine, _ = applied(*[put(f"k{number}", b"1") for number in range(5)])
     watcher = machine.watch()
@@ -397,7 +393,7 @@ async def test_what_was_there_does_not_count_as_change(monkeypatch: pytest.Monke
 
 @pytest.mark.asyncio
 async def test_keys_are_watched_on_any_node_and_the_watch_ends_with_it() -> None:
-    """On a follower, through real nodes."""
+    """A watch on a follower sees changes, and ends when the node stops."""
     machines: list[KeyValueStateMachine] = []
 
     def machine() -> KeyValueStateMachine:

@@ -1,4 +1,4 @@
-"""Plain values come back as they went; everything else is refused."""
+"""Plain results round-trip, and other values are rejected."""
 
 import pytest
 from hypothesis import given
@@ -22,7 +22,7 @@ VALUES = st.recursive(
 
 
 def same(left, right):
-    """Equal, and of equal types all the way down."""
+    """Return whether the values are equal and have the same types at every level."""
     if type(left) is not type(right) or left != right:
         return False
     if isinstance(left, list | tuple):
@@ -34,13 +34,12 @@ def same(left, right):
 
 @given(VALUES)
 def test_a_plain_value_comes_back_with_its_types(value):
-    """A bool stays a bool, a tuple a tuple."""
     assert same(PLAIN.decode_result(PLAIN.encode_result(value)), value)
 
 
 @pytest.mark.parametrize("value", [object(), {1, 2}, KeyValueResult(True, None), [object()]])
 def test_what_is_not_plain_is_refused(value):
-    """Nothing is guessed; a named tuple would come back as another type."""
+    """Other types are rejected, including named tuples, which would change type."""
     with pytest.raises(TypeError, match="is not a plain value"):
         PLAIN.encode_result(value)
 
@@ -48,7 +47,7 @@ def test_what_is_not_plain_is_refused(value):
 @pytest.mark.parametrize("previous", [None, b"", b"x"])
 @pytest.mark.parametrize("changed", [True, False])
 def test_the_results_of_the_key_value_machine_come_back(changed, previous):
-    """It brings its own codec."""
+    """The key-value machine's own codec round-trips its results."""
     machine = KeyValueStateMachine()
     assert isinstance(machine, ResultCodec)
     result = KeyValueResult(changed, previous)

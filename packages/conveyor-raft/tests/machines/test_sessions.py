@@ -1,4 +1,4 @@
-"""Once, however often: the session layer over a machine that counts what is done to it."""
+"""The session layer applies each command once, however often it is proposed."""
 
 import pytest
 from hypothesis import given, settings
@@ -22,7 +22,7 @@ from conveyor_raft.machines.sessions import (
 
 
 class Tally:
-    """Adds numbers; refuses zero; answers an object for 999, which is no plain value."""
+    """Adds numbers, rejects zero, and returns an unencodable result for 999."""
 
     def __init__(self):
         self.done = []
@@ -51,7 +51,7 @@ class Tally:
 
 
 class Log:
-    """Applies to a layer, one entry after the other, at a time that is told."""
+    """Applies entries to a session layer in order, at a time that the test controls."""
 
     def __init__(self, **limits):
         self.limits = limits
@@ -66,7 +66,7 @@ class Log:
         return self.layer.apply(Entry(self.index, 1, self.now_ms, decoded))
 
     def restart(self):
-        """Go on with a new layer that was restored from a snapshot."""
+        """Replace the layer with one restored from a snapshot."""
         data = self.layer.snapshot()
         self.layer = SessionLayer(Tally(), **self.limits)
         self.layer.restore(data)
@@ -83,20 +83,20 @@ def log():
 
 
 def test_a_command_without_a_session_passes_through(log):
-    """As often as it is proposed."""
+    """A command without a session is applied each time that it is proposed."""
     assert [log.apply(5), log.apply(5)] == [5, 10]
     assert len(log.layer) == 0
 
 
 def test_many_commands_have_the_bytes_that_each_has_alone(log):
-    """Whether they belong to a session or not."""
+    """Batch encoding equals single encoding, with and without a session."""
     commands = [5, OpenSession(1_000), InSession(2, 1, 0, 7), 0]
     assert log.layer.encode_commands(commands) == list(map(log.layer.encode_command, commands))
 
 
 @pytest.mark.parametrize("restart", [False, True])
 def test_a_command_takes_effect_once_and_answers_the_same(log, restart):
-    """Also after a restart from a snapshot, when other commands came between."""
+    """A repeated command returns its first result, even after a restart from a snapshot."""
     session = log.apply(OpenSession(10_000))
     assert session == 1
     assert log.apply(InSession(session, 1, 0, 5)) == 5
@@ -108,7 +108,7 @@ def test_a_command_takes_effect_once_and_answers_the_same(log, restart):
 
 
 def test_a_refusal_is_a_result_like_any_other(log):
-    """It is given again, in the same words, and nothing is tried a second time."""
+    """A repeated command gets the same rejection without being applied again."""
     session = log.apply(OpenSession(10_000))
     for _ in range(2):
         with pytest.raises(CommandRejected, match="nothing to add") as refusal:
@@ -119,7 +119,7 @@ def test_a_refusal_is_a_result_like_any_other(log):
 
 
 def test_what_was_refused_stays_refused(log, monkeypatch):
-    """Also when the state machine would accept it by now: an answer does not change."""
+    """A rejection is repeated even if the state machine would now accept the command."""
     session = log.apply(OpenSession(10_000))
     with pytest.raises(CommandRejected, match="nothing to add"):
         log.apply(InSession(session, 1, 0, 0))
@@ -130,7 +130,7 @@ def test_what_was_refused_stays_refused(log, monkeypatch):
 
 
 def test_numbers_may_come_in_any_order(log):
-    """Each is a command of its own."""
+    """Each sequence number is applied once, in any order of arrival."""
     session = log.apply(OpenSession(10_000))
     for number in (3, 1, 2, 1, 3):
         log.apply(InSession(session, number, 0, number))
@@ -138,7 +138,7 @@ def test_numbers_may_come_in_any_order(log):
 
 
 def test_what_was_answered_is_forgotten_and_never_applied_again(log):
-    """A late duplicate is refused, not executed."""
+    """A late duplicate of an acknowledged command is rejected, not applied."""
     session = log.apply(OpenSession(10_000))
     log.apply(InSession(session, 1, 0, 5))
     log.apply(InSession(session, 2, 1, 6))
@@ -150,7 +150,7 @@ def test_what_was_answered_is_forgotten_and_never_applied_again(log):
 
 
 def test_an_expired_session_is_an_error_and_executes_nothing(log):
-    """Time is the log's; every command begins it anew."""
+    """A session expires in log time, and each of its commands renews it."""
     session = log.apply(OpenSession(1_000))
     log.now_ms += 999
     log.apply(InSession(session, 1, 0, 5))
@@ -165,7 +165,7 @@ def test_an_expired_session_is_an_error_and_executes_nothing(log):
 
 
 def test_a_closed_session_and_one_that_never_was_are_expired(log):
-    """Closing twice is no mistake."""
+    """Closed and unknown sessions raise SessionExpired, and closing twice is allowed."""
     session = log.apply(OpenSession(1_000))
     log.apply(CloseSession(session))
     log.apply(CloseSession(session))
@@ -177,7 +177,7 @@ def test_a_closed_session_and_one_that_never_was_are_expired(log):
 
 
 def test_the_number_of_sessions_is_bounded():
-    """What has expired makes room."""
+    """Opening a session fails at the limit until others expire."""
     log = Log(sessions_max=3)
     for _ in range(3):
         log.apply(OpenSession(1_000))
@@ -189,7 +189,7 @@ def test_the_number_of_sessions_is_bounded():
 
 
 def test_the_results_of_a_session_are_bounded():
-    """Beyond that nothing is applied; acknowledging makes room."""
+    """A session with too many unacknowledged results rejects commands until it acknowledges."""
     log = Log(unanswered_max=2)
     session = log.apply(OpenSession(1_000))
     for number in (1, 2):
@@ -202,13 +202,13 @@ def test_the_results_of_a_session_are_bounded():
 
 @pytest.mark.parametrize("ttl_ms", [0, TTL_MAX_MS + 1])
 def test_a_session_has_a_life_within_bounds(log, ttl_ms):
-    """Neither without one nor for ever."""
+    """A session TTL outside its range is rejected."""
     with pytest.raises(CommandRejected, match="must be from 100 to"):
         log.apply(OpenSession(ttl_ms))
 
 
 def test_a_result_that_cannot_be_kept_is_still_applied_once(log):
-    """The second answer says so, and what to do."""
+    """Repeating a command with an unencodable result is rejected with the remedy."""
     session = log.apply(OpenSession(1_000))
     log.apply(InSession(session, 1, 0, 999))
     with pytest.raises(CommandRejected, match="define encode_result") as refusal:
@@ -219,7 +219,7 @@ def test_a_result_that_cannot_be_kept_is_still_applied_once(log):
 
 @pytest.mark.parametrize("broken", ["encode_result", "decode_result"])
 def test_a_codec_that_fails_loses_the_result_and_stops_nobody(log, broken):
-    """The command was applied; no node ends because its result has no bytes, or none that fit."""
+    """A failing result codec loses the result, but the command is applied once."""
     tally = log.layer.inner
     tally.encode_result, tally.decode_result = (lambda result: b"1"), (lambda data: data)
     setattr(tally, broken, lambda value: value.nothing)
@@ -233,7 +233,7 @@ def test_a_codec_that_fails_loses_the_result_and_stops_nobody(log, broken):
 
 
 def test_a_refusal_may_say_anything(log, monkeypatch):
-    """A number as code, an error as message, half a character: it is answered again as text."""
+    """A rejection with a non-string code or invalid Unicode is repeated as text."""
     refusal = CommandRejected(7, ValueError("bad \ud800"))
     monkeypatch.setattr(log.layer.inner, "apply", lambda entry: (_ for _ in ()).throw(refusal))
     session = log.apply(OpenSession(60_000))
@@ -244,7 +244,7 @@ def test_a_refusal_may_say_anything(log, monkeypatch):
 
 
 def test_a_machine_with_a_codec_gives_its_own_results_again():
-    """Of the type that they had."""
+    """A machine's own result codec preserves the type of a repeated result."""
     layer = SessionLayer(KeyValueStateMachine())
     session = layer.apply(Entry(1, 1, 5, OpenSession(1_000)))
     for index in (2, 3):
@@ -254,14 +254,14 @@ def test_a_machine_with_a_codec_gives_its_own_results_again():
 
 @pytest.mark.parametrize("data", [b"", b"\x63abc"])
 def test_bytes_that_are_no_command_are_refused(log, data):
-    """Never skipped."""
+    """Unknown command bytes raise an error instead of being skipped."""
     with pytest.raises(ValueError, match=r"unknown command tag 99|command is empty"):
         log.layer.decode_command(data)
 
 
 @pytest.mark.parametrize("data", [b"", b"\x01\x00", b"\x63\x00" + bytes(40)])
 def test_bytes_that_are_no_snapshot_are_refused(log, data):
-    """The state stays as it is."""
+    """An invalid snapshot is rejected and leaves the state unchanged."""
     log.apply(5)
     with pytest.raises(ValueError, match="session data has version"):
         log.layer.restore(data)
@@ -283,7 +283,7 @@ STEPS = st.lists(
 @given(STEPS)
 @settings(deadline=None, max_examples=200)
 def test_no_command_ever_takes_effect_twice(steps):
-    """Whatever is sent again, whoever is restarted: one node that restarts, one that does not."""
+    """With any retries, a node that restarts and one that does not apply each command once."""
     log, steady = Log(sessions_max=3), Log(sessions_max=3)
     sessions = [1_000_000]
     for step in steps:
@@ -294,7 +294,8 @@ def test_no_command_ever_takes_effect_twice(steps):
                 command = OpenSession(step[1])
             elif step[0] == "send":
                 session = sessions[step[1] % len(sessions)]
-                # A value for each (session, number): its second occurrence is a second effect.
+                # Each (session, number) has its own value, so a repeated value reveals a second
+                # effect.
                 command = InSession(session, step[2], step[3], 10 * session + step[2])
             elif step[0] == "close":
                 command = CloseSession(sessions[step[1] % len(sessions)])

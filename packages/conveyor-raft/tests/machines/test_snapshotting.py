@@ -1,4 +1,4 @@
-"""Snapshots of any size: captured between two entries, written and read beside the loop."""
+"""Large snapshots are captured between entries, and written and read in a thread."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Lines:
 
 
 def test_sessions_travel_with_a_snapshot_that_is_a_file() -> None:
-    """The table stands before the state of the machine, written and read in one go."""
+    """A file snapshot stores the session table before the machine's state."""
     layer = SessionLayer[bytes, int, tuple[bytes, ...]](Lines())
     layer.apply(Entry(1, 1, 5, OpenSession(60_000)))
     layer.apply(Entry(2, 1, 6, b"a line"))
@@ -89,7 +89,7 @@ def test_a_machine_of_bytes_has_no_file() -> None:
 
 
 def test_a_machine_of_files_runs_in_the_simulator() -> None:
-    """Its snapshots are taken and restored among crashes like any others."""
+    """A machine with file snapshots passes the simulator's crashes."""
 
     class Growing(Workload):
         def machine(self) -> Lines:
@@ -104,7 +104,7 @@ def test_a_machine_of_files_runs_in_the_simulator() -> None:
 
 @pytest.mark.asyncio
 async def test_entries_are_applied_while_a_snapshot_is_written(tmp_path: Path) -> None:
-    """The writer waits in its thread, the node goes on, and a restart begins from the file."""
+    """The node keeps applying while a thread writes the snapshot, which a restart then loads."""
     config = RaftConfig(
         node_id=1, data_dir=tmp_path, snapshot_interval_entries=20, snapshot_trailing_entries=0
     )
@@ -129,7 +129,7 @@ async def test_entries_are_applied_while_a_snapshot_is_written(tmp_path: Path) -
 
 @pytest.mark.asyncio
 async def test_a_snapshot_that_cannot_be_written_is_tried_later(tmp_path: Path) -> None:
-    """A mistake in the writer costs a snapshot, not the node."""
+    """An exception in the snapshot writer fails the snapshot, not the node."""
 
     class Broken(Lines):
         def snapshot(self) -> Any:

@@ -7,7 +7,7 @@ from planted_bugs import Find, PlantedBug, hunt, patch, read_bugs, select
 
 TESTS = Path(__file__).parents[1]
 BUGS = read_bugs()
-# How many seeds each needs at most; the measured ones are a fraction of it.
+# The maximum number of seeds for each mutant. Far fewer were needed when measured.
 QUICK = {
     "reply before the vote is durable": 20,
     "count old-term entries": 20,
@@ -19,14 +19,14 @@ QUICK = {
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
 def test_every_patch_matches_exactly_once(bug):
-    """In the package as it is; a patch that rots would be a bug that cannot be found."""
+    """Each patch applies to the current source, and the tests that it names exist."""
     assert bug.new in patch(bug)
     for path in bug.tests:
         assert (TESTS / path).exists()
 
 
 def test_there_are_enough_of_them():
-    """Forty at the least, most of them for the simulator."""
+    """There are at least forty mutants, and at least thirty are for the simulator."""
     assert len(BUGS) >= 40
     assert len([bug for bug in BUGS if not bug.tests]) >= 30
 
@@ -34,7 +34,7 @@ def test_there_are_enough_of_them():
 @pytest.mark.slow
 @pytest.mark.parametrize("name", QUICK)
 def test_the_simulator_finds_the_planted_bug(name):
-    """In far fewer than 2,000 seeds of 3,000 events."""
+    """The simulator detects each of these mutants within its seed budget."""
     (bug,) = select(BUGS, [name])
     find = hunt(bug, seeds=QUICK[name], events=3_000, tests=TESTS)
     assert find is not None
@@ -43,7 +43,7 @@ def test_the_simulator_finds_the_planted_bug(name):
 
 @pytest.mark.slow
 def test_a_unit_test_finds_a_planted_bug():
-    """And is named."""
+    """The result names the unit test that detected the mutant."""
     (bug,) = select(BUGS, ["a window never releases"])
     find = hunt(bug, seeds=0, events=0, tests=TESTS)
     assert find is not None
@@ -58,14 +58,14 @@ def _ballot(name, new, old=VOTE, tests=()):
 
 
 def test_a_patch_that_does_not_match_is_refused():
-    """With the number of places that it matches."""
+    """The error says how often the patch matches."""
     with pytest.raises(ValueError, match="holds the patched text 0 times"):
         patch(_ballot("rotten", "", old="no such text\n"))
 
 
 @pytest.mark.slow
 def test_a_patch_that_does_not_run_is_no_find():
-    """A NameError would be found in the first seed, or by the first test, and prove nothing."""
+    """A mutant that raises NameError or SyntaxError does not count as detected."""
     with pytest.raises(RuntimeError, match="does not run: NameError"):
         hunt(
             _ballot("broken", "    nobody.promise(message.sender, VoteReply(granted))\n"),
@@ -86,7 +86,7 @@ def test_a_patch_that_does_not_run_is_no_find():
 
 @pytest.mark.slow
 def test_the_command_counts_who_lives(monkeypatch, capsys):
-    """A patch that changes nothing that matters is not found, and the command fails."""
+    """The command fails if a mutant survives or does not apply."""
     harmless = "    replica.promise(message.sender, VoteReply(bool(granted)))\n"
     bugs = [
         _ballot("harmless", harmless),
@@ -105,18 +105,18 @@ def test_the_command_counts_who_lives(monkeypatch, capsys):
 
 @pytest.mark.slow
 def test_a_crash_of_the_patched_code_is_no_find():
-    """No rule has found it: a missing key proves nothing about the suite."""
+    """A KeyError in the mutant does not count, because no invariant detected it."""
     missing = _ballot("missing", '    replica.counters.pop("no such counter")\n')
     with pytest.raises(RuntimeError, match="does not run: KeyError"):
         hunt(missing, seeds=1, events=300, tests=TESTS)
 
 
 class TestTable:
-    """The command's table, with hunts that cost nothing."""
+    """The command's result table, with the search stubbed out."""
 
     @pytest.fixture
     def hunted(self, monkeypatch):
-        """The names of the bugs that were hunted; the first is not found."""
+        """The names of the mutants that were run. The first one survives."""
         names = []
 
         def hunt(bug, **_):
@@ -140,7 +140,7 @@ class TestTable:
         return names
 
     def test_it_is_kept_in_a_file(self, hunted, tmp_path, capsys):
-        """By area, with what found each; the standard error tells what is hunted."""
+        """The table is grouped by area and says what detected each mutant."""
         file = tmp_path / "table.md"
         assert main(["--markdown", str(file), "--jobs", "1"]) == 1
         text = file.read_text()
@@ -152,7 +152,7 @@ class TestTable:
         assert "[2/4] wrong\n" in capsys.readouterr().err
 
     def test_an_interrupted_run_is_resumed(self, hunted, tmp_path, capsys):
-        """What was found is not hunted again; what was not is, and a missing file is no table."""
+        """`--resume` reruns only the mutants that have not been detected yet."""
         file = tmp_path / "table.md"
         arguments = ["--markdown", str(file), "--jobs", "1", "--resume"]
         assert main([*arguments, "wrong", "harmless"]) == 1
@@ -164,7 +164,6 @@ class TestTable:
         assert "[2/4] wrong: found before\n" in capsys.readouterr().err
 
     def test_resuming_needs_a_file(self, capsys):
-        """And says so."""
         with pytest.raises(SystemExit):
             main(["--resume"])
         assert "--resume requires --markdown" in capsys.readouterr().err
@@ -184,7 +183,7 @@ class TestTable:
     ],
 )
 def test_a_patch_that_is_not_written_as_it_should_be_is_named(tmp_path, text, words):
-    """With its file; comments are left out."""
+    """A malformed or duplicate patch is rejected with the reason."""
     (tmp_path / "some.txt").write_text(f"# About these.\n\n{text}\n")
     with pytest.raises(ValueError, match=words):
         read_bugs(tmp_path)

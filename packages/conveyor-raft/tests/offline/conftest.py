@@ -1,4 +1,4 @@
-"""A data directory as a node leaves it: entries, a snapshot, a session, and a backup."""
+"""A fixture with the data directory of a stopped node."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from conveyor_raft.backup.backups import Backups
 
 @pytest.fixture
 def left(tmp_path: Path) -> Path:
-    """Stopped in good order: 60 keys, a snapshot in the middle of the log, one backup."""
+    """A cleanly stopped node with 60 keys, a snapshot in mid-log and one backup."""
     path = tmp_path / "node"
 
     async def live() -> None:

@@ -1,4 +1,4 @@
-"""A directory becomes that of a cluster of one where it is, whatever it is, and at one moment."""
+"""Recovery converts a data directory to a single-node cluster atomically, in place."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ KILLED = 9
 
 
 def keys(path: Path) -> int:
-    """Start the node alone; return how much it knows."""
+    """Start the node alone, and return its number of keys."""
 
     async def live() -> int:
         config = RaftConfig(node_id=3, data_dir=path)
@@ -32,7 +32,7 @@ def keys(path: Path) -> int:
 
 
 def tidy(path: Path) -> None:
-    """Delete the databases that do not count, so that each time there are as many steps."""
+    """Delete unused databases, so that every recovery has the same number of steps."""
     counts = database_path(path, asyncio.run(read_directory(path)).record.database).name
     for found in path.glob("raft*.db*"):
         if not found.name.startswith(counts):
@@ -40,7 +40,7 @@ def tidy(path: Path) -> None:
 
 
 def recover_until(path: Path, last: int) -> bool:
-    """Recover in a process that dies before a step of the exchange; tell whether it came so far."""
+    """Recover in a process that dies before step `last`; return whether it died."""
     if child := os.fork():
         return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == KILLED
     steps = itertools.count()
@@ -62,8 +62,8 @@ def recover_until(path: Path, last: int) -> bool:
 @pytest.mark.processes
 @pytest.mark.parametrize("within", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_a_kill_at_any_step_loses_nothing(left: Path, *, within: bool) -> None:
-    """The node starts with all it had, in the old life or in the new one."""
-    if within:  # There is no making a folder beside it.
+    """After a kill at any step, the node starts with all its data, in either cluster."""
+    if within:  # This blocks the creation of a sibling directory.
         left.with_name(f"{left.name}.recovering").touch()
     lives = [asyncio.run(read_directory(left)).stored.cluster_id]
     for step in itertools.count():

@@ -1,4 +1,4 @@
-"""Root looks after a node that does not run as root, and the node can still open its files."""
+"""When root runs offline commands, the node's own user can still open its files."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def everything(*folders: Path) -> list[Path]:
 
 
 def users(*folders: Path) -> set[tuple[int, int]]:
-    """Return the user and the group of everything in the folders, and of themselves."""
+    """Return the owners and groups of the directories and their contents."""
     statuses = [found.stat() for found in everything(*folders)]
     return {(status.st_uid, status.st_gid) for status in statuses}
 
@@ -39,7 +39,7 @@ def foreign(left: Path) -> Path:
 
 
 def test_a_recovered_directory_is_the_nodes(foreign: Path) -> None:
-    """So is what is kept of the directory as it was."""
+    """The recovered directory and the preserved original belong to the node's user."""
     former = asyncio.run(recover(foreign)).former
     assert former is not None
     assert users(foreign, former) == {(NOBODY, NOBODY)}
@@ -49,7 +49,7 @@ def test_a_recovered_directory_is_the_nodes(foreign: Path) -> None:
 def test_a_look_leaves_no_lock_that_is_roots(
     foreign: Path, look: Callable[[Path], Awaitable[object]]
 ) -> None:
-    """The lock is the only file that looking may make."""
+    """The lock file, the only file that inspection creates, belongs to the node's user."""
     (foreign / "LOCK").unlink()
 
     async def work() -> None:
@@ -63,7 +63,7 @@ def test_a_look_leaves_no_lock_that_is_roots(
 def test_a_restored_directory_is_no_copy_on_any_disk(
     left: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """On FUSE a new owner of the mark would make it one."""
+    """Setting the owner of a restored directory does not mark it as a copy, even on FUSE."""
     monkeypatch.setattr(copy_detection, "_birth", lambda _: 0)
     monkeypatch.setattr(copy_detection, "_is_fuse", lambda _: True)
     (tmp_path / "volume").mkdir()
@@ -76,7 +76,7 @@ def test_a_restored_directory_is_no_copy_on_any_disk(
 
 @pytest.mark.parametrize("where", [".", "nodes/1"])
 def test_a_restored_directory_is_the_folders_owners(left: Path, tmp_path: Path, where: str) -> None:
-    """Whether the folder was there, or is made within one; only what the disk had there stays."""
+    """Restored files belong to the volume's owner, and `lost+found` is left unchanged."""
     volume, disks_own = tmp_path / "volume", tmp_path / "volume" / "lost+found"
     disks_own.mkdir(parents=True)
     os.chown(volume, NOBODY, NOBODY)

@@ -1,4 +1,4 @@
-"""Directories that belong to another user, lie on a read-only disk, or are missing."""
+"""Directories that belong to another user, are on a read-only disk, or are missing."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def command(*words: object, program: tuple[str, ...] = ()) -> subprocess.Complet
 
 
 def mounted(path: Path, *words: object, options: str = "bind") -> subprocess.CompletedProcess[str]:
-    """Call the command where the directory is a mount point; nobody else sees the mount."""
+    """Run the command in a private mount namespace where `path` is a mount point."""
     script = 'mount --bind "$0" "$0" && mount -o remount,"$1" "$0" && shift && exec "$@"'
     outside = ("unshare", "--map-root-user", "--mount", "sh", "-c", script, str(path), options)
     return command(*words, program=(*outside, sys.executable, "-m", "conveyor_raft.cli.main"))
@@ -42,14 +42,14 @@ def mounted(path: Path, *words: object, options: str = "bind") -> subprocess.Com
 
 @pytest.fixture
 def mounts(tmp_path: Path) -> None:
-    """Skip where a process may not mount anything for itself."""
+    """Skip the test if private mount namespaces are unavailable."""
     if shutil.which("unshare") is None or mounted(tmp_path, "--version").returncode:
         pytest.skip("this system lets no process have mounts of its own")
 
 
 @pytest.fixture
 def seen(left: Path) -> Iterator[Path]:
-    """The directory of a node, in a place that everybody can reach."""
+    """A node's directory in a location that all users can traverse."""
     with tempfile.TemporaryDirectory() as folder:
         Path(folder).chmod(0o755)
         shutil.move(left, Path(folder) / "node")
@@ -58,7 +58,7 @@ def seen(left: Path) -> Iterator[Path]:
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
 def test_the_directory_of_another_user_is_refused(seen: Path, tmp_path: Path) -> None:
-    """Whoever forgets sudo is told so, whether the directory or one above it is closed."""
+    """A permission error on the directory or its parent suggests sudo."""
     (tmp_path / "closed").mkdir(mode=0o700)
     for name in COMMANDS:
         for path in (seen, tmp_path / "closed" / "node"):
@@ -79,7 +79,7 @@ def test_the_directory_of_another_user_is_refused(seen: Path, tmp_path: Path) ->
 
 @pytest.mark.usefixtures("mounts")
 def test_a_read_only_disk_can_be_read(left: Path) -> None:
-    """By the lock that is there, or without one, which is said; `recover` asks nothing first."""
+    """`inspect` and `verify` work on a read-only disk, and `recover` fails at once."""
     for name in ("inspect", "verify"):
         done = mounted(left, name, left, options="bind,ro")
         assert (done.returncode, done.stderr) == (0, "")
@@ -99,7 +99,7 @@ def test_a_read_only_disk_can_be_read(left: Path) -> None:
 
 
 def test_what_is_missing_is_not_found(tmp_path: Path) -> None:
-    """One exit code for all commands, the one of the help."""
+    """Every command exits with status 3 for a missing path."""
     for name in COMMANDS:
         done = command(name, tmp_path / "none")
         assert done.returncode == 3, done.stderr
@@ -109,7 +109,7 @@ def test_what_is_missing_is_not_found(tmp_path: Path) -> None:
 
 @pytest.mark.usefixtures("mounts")
 def test_a_volume_is_recovered_where_it_is(left: Path) -> None:
-    """A mount point can be neither renamed nor replaced; the old content is kept within."""
+    """A mount point cannot be renamed, so the original content is kept inside it."""
     done = mounted(left, "recover", "--yes-i-may-lose-data", left)
     assert done.returncode == 0, done.stderr
     assert f"original directory: {left / 'before-recover-1'}" in done.stdout

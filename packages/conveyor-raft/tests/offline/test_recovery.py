@@ -1,4 +1,4 @@
-"""One survivor goes on alone with everything it has; a backup becomes the members of a cluster."""
+"""Recovering a single surviving node, and seeding a cluster from a backup."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def cluster(folder: Path, network: MemoryNetwork, node_id: int, peers: Any = Non
 
 
 async def lived(folder: Path) -> dict[str, Any]:
-    """Three nodes agree on ten keys, with a snapshot on the first; return what they had."""
+    """Run three nodes, snapshot the first, stop them and return their final state."""
     network = MemoryNetwork()
     nodes = [cluster(folder, network, number) for number in (1, 2, 3)]
     for node in nodes:
@@ -80,7 +80,7 @@ def whole(path: Path) -> bool:
 
 @pytest.mark.parametrize("survivor", [1, 2])
 def test_a_survivor_goes_on_alone(tmp_path: Path, survivor: int) -> None:
-    """With a snapshot and without: the whole state, a new cluster, a new generation."""
+    """A recovered node keeps its whole state, with a new cluster ID and generation."""
     before = asyncio.run(lived(tmp_path))
     path = tmp_path / str(survivor)
     done = asyncio.run(recover(path))
@@ -107,10 +107,10 @@ def test_a_survivor_goes_on_alone(tmp_path: Path, survivor: int) -> None:
                 async with node.session(resume=before["token"]) as stale:
                     await stale.propose(put("a", b"of the past"))
             await node.propose(put("after", b"wards"))
-        # And again, from its new directory.
+        # The node also restarts from its new directory.
         async with cluster(tmp_path, network, survivor, ()) as node:
             assert dict(await node.state()) == {**before["state"], "after": b"wards"}
-        # With peers it would be two clusters.
+        # Starting with peers would mix two clusters.
         with pytest.raises(FormationError, match="single-node cluster"):
             await cluster(tmp_path, network, survivor).start()
 
@@ -118,7 +118,7 @@ def test_a_survivor_goes_on_alone(tmp_path: Path, survivor: int) -> None:
 
 
 def test_a_node_of_the_former_cluster_is_refused(tmp_path: Path) -> None:
-    """It keeps its own past, and nobody's majority counts it."""
+    """A node of the old cluster neither joins the recovered one nor receives its entries."""
     asyncio.run(lived(tmp_path))
     asyncio.run(recover(tmp_path / "1"))
 
@@ -137,7 +137,7 @@ def test_a_node_of_the_former_cluster_is_refused(tmp_path: Path) -> None:
 
 
 def test_recovering_needs_a_node(tmp_path: Path) -> None:
-    """An empty directory has nothing to recover; nothing is left behind."""
+    """Recovering an empty or missing directory fails and leaves no files."""
 
     async def empty() -> None:
         from conveyor_raft import SQLiteLogStorage
@@ -155,7 +155,7 @@ def test_recovering_needs_a_node(tmp_path: Path) -> None:
 
 
 def test_backups_stay_with_the_node(left: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """And `keep=False` leaves nothing else, wherever one calls from."""
+    """Recovery keeps backups, and `keep=False` leaves no copy of the original."""
     names = {path.name for path in (left / "backups").iterdir()}
     monkeypatch.chdir(left)
     asyncio.run(recover(Path(), keep=False))
@@ -165,7 +165,7 @@ def test_backups_stay_with_the_node(left: Path, monkeypatch: pytest.MonkeyPatch)
 
 
 def test_a_backup_becomes_a_cluster(tmp_path: Path) -> None:
-    """Every member from the same file: they agree at once, on the state and on the generation."""
+    """Members seeded from one backup agree on the cluster ID, state and generation."""
     before = asyncio.run(lived(tmp_path / "old"))
 
     async def backed_up() -> Path:
@@ -205,7 +205,7 @@ def test_a_backup_becomes_a_cluster(tmp_path: Path) -> None:
 
 
 def test_a_fresh_volume_is_empty(tmp_path: Path, left: Path) -> None:
-    """Though ext4 has put `lost+found` there."""
+    """A directory that contains only `lost+found` counts as empty."""
     (tmp_path / "volume" / "lost+found").mkdir(parents=True)
     (file,) = (left / "backups").iterdir()
     asyncio.run(seed(tmp_path / "volume", read_backup(file), 3, [Member(NodeId(3), "a:1")]))
@@ -213,7 +213,7 @@ def test_a_fresh_volume_is_empty(tmp_path: Path, left: Path) -> None:
 
 
 def test_seeding_refuses_what_would_go_wrong(tmp_path: Path, left: Path) -> None:
-    """A directory in use, a node that is no member, a backup that changes meanwhile."""
+    """Seeding rejects a non-empty directory, a non-member and a corrupted backup."""
     (file,) = (left / "backups").iterdir()
     backup = read_backup(file)
     with pytest.raises(Failed, match="is not empty"):

@@ -1,4 +1,4 @@
-"""Every part of a directory is looked at; what is changed or missing is found and named."""
+"""Verification checks every part of a data directory and names any damage."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def damaged(path: Path) -> set[str]:
 
 
 def test_a_whole_directory_is_whole(left: Path) -> None:
-    """Votes, log, watermark, snapshot and backups, each in a line; nothing is changed."""
+    """An intact directory gets one "ok" finding for each part, and is not modified."""
     findings = verified(left)
     assert [finding.part for finding in findings] == [
         "votes",
@@ -48,7 +48,7 @@ def test_a_whole_directory_is_whole(left: Path) -> None:
 
 
 def test_what_is_there_is_shown(left: Path) -> None:
-    """Identity, term, log, snapshot and membership, from a copy."""
+    """Inspection reports identity, log, snapshot and membership without changing a file."""
     before = content(left)
     found = asyncio.run(read_directory(left))
     assert content(left) == before
@@ -72,7 +72,7 @@ def files(path: Path, pattern: str) -> list[Path]:
 
 
 def test_flips_are_found(left: Path, tmp_path: Path) -> None:
-    """In the snapshot, in what it stands for, in a backup, in both votes, in the log."""
+    """A flipped bit in the snapshot, its metadata, a backup or both vote files is found."""
     cases = {
         "snap-*/data": {"snapshot"},
         "snap-*/about": {"snapshot"},
@@ -93,7 +93,7 @@ def test_flips_are_found(left: Path, tmp_path: Path) -> None:
 
 
 def test_a_log_that_lost_its_end_is_found(left: Path) -> None:
-    """An older copy of the log under newer votes: entries that were acknowledged are missing."""
+    """An old log under newer vote files is reported, as acknowledged entries are missing."""
     old = left.with_name("old")
     shutil.copytree(left, old)
 
@@ -115,7 +115,7 @@ def test_a_log_that_lost_its_end_is_found(left: Path) -> None:
 
 
 def test_left_overs_are_notes(left: Path) -> None:
-    """A snapshot that no log refers to takes room and does no harm."""
+    """An unreferenced snapshot is reported as a note, not as damage."""
     shutil.copytree(next(left.glob("snap-*")), left / "snap-00000000000000000001-left")
     notes = [finding for finding in verified(left) if finding.verdict == "note"]
     assert len(notes) == 1
@@ -123,7 +123,7 @@ def test_left_overs_are_notes(left: Path) -> None:
 
 
 def test_a_running_node_keeps_its_directory(tmp_path: Path) -> None:
-    """Ask the node instead."""
+    """The directory of a running node is locked against verification."""
 
     async def try_it() -> None:
         config = RaftConfig(node_id=1, data_dir=tmp_path / "n")
@@ -135,7 +135,7 @@ def test_a_running_node_keeps_its_directory(tmp_path: Path) -> None:
 
 
 def test_what_is_no_directory_of_a_node_is_said(left: Path) -> None:
-    """A file, a folder of something else; the parent names its children. Nothing is missing."""
+    """A path that is not a data directory is rejected, listing any that it contains."""
     with pytest.raises(Missing, match="does not exist"):
         asyncio.run(verify_directory(left / "nothing"))
     for path, said in (
@@ -148,7 +148,7 @@ def test_what_is_no_directory_of_a_node_is_said(left: Path) -> None:
 
 
 def test_backups_are_verified_alone(left: Path) -> None:
-    """Away from any node."""
+    """A backup file can be verified without a data directory."""
     (file,) = files(left / "backups", "*.backup")
     assert [finding.verdict for finding in asyncio.run(verify_backup(file))] == ["ok"]
     flip(file, file.stat().st_size - 50)

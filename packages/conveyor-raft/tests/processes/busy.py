@@ -1,4 +1,4 @@
-"""An application that computes for seconds beside its node: commands and answers as JSON lines."""
+"""A CPU-bound application with a node. Commands and responses are JSON lines."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One node as a process: commands as JSON lines on standard input, answers on standard output."""
+"""One node as a process, with JSON lines for commands (stdin) and responses (stdout)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Three applications that compute for five seconds, and a cluster that does not notice."""
+"""Three applications that compute for five seconds do not disturb their cluster."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ import pytest
 pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
 BUSY = Path(__file__).with_name("busy.py")
 ELECTION_TIMEOUT_MS = 900
-"""Six times the default, because other tests share the processors."""
+"""Six times the default, because other tests share the CPU cores."""
 
 
 @pytest.mark.processes
 @pytest.mark.long
 async def test_a_busy_application_delays_no_heartbeat() -> None:
-    """One term, and no gap beyond a heartbeat and a third of the election time-out."""
+    """The term stays the same, and heartbeat gaps stay well below the election timeout."""
     sockets = [socket.socket() for _ in range(3)]
     for one in sockets:
         one.bind(("127.0.0.1", 0))

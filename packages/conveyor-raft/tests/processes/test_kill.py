@@ -1,4 +1,4 @@
-"""Three processes, and what kill -9 takes from them: nothing that was acknowledged."""
+"""Killing processes with SIGKILL loses no acknowledged command."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class Process:
         self._process.stdin.write(json.dumps(command).encode() + b"\n")
 
     async def answer(self) -> dict[str, Any] | None:
-        """Return the next answer, or None if the process is dead."""
+        """Return the next response, or None if the process is dead."""
         assert self._process is not None
         assert self._process.stdout is not None
         async with asyncio.timeout(60):
@@ -77,7 +77,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[list[Process]]:
 
 
 async def leader_of(processes: list[Process]) -> Process:
-    """Return the leader of the newest term; real processes, so this polls with a deadline."""
+    """Poll until a process leads the newest term, and return it."""
     async with asyncio.timeout(60):
         while True:
             answers = [(await process.ask(status=1), process) for process in processes]
@@ -89,7 +89,7 @@ async def leader_of(processes: list[Process]) -> Process:
 
 
 async def put_until_killed(leader: Process, prefix: str, kill_after: int, *doomed: Process) -> set:
-    """Propose a stream of commands, kill on the way; return the keys that were acknowledged."""
+    """Propose commands, kill `doomed` midway, and return the acknowledged keys."""
     acknowledged: set[str] = set()
     for number in range(kill_after * 3):
         leader.tell(put=f"{prefix}{number}")
@@ -111,7 +111,7 @@ async def keys_at(process: Process, commit: int) -> set[str]:
 
 
 async def test_all_three_killed_at_once_lose_nothing_acknowledged(cluster: list[Process]) -> None:
-    """Twice, in the middle of a stream of proposals; snapshots are taken on the way."""
+    """Acknowledged keys survive two kills of all nodes during proposals and snapshots."""
     acknowledged: set[str] = set()
     for round_number in range(2):
         leader = await leader_of(cluster)
@@ -126,7 +126,7 @@ async def test_all_three_killed_at_once_lose_nothing_acknowledged(cluster: list[
 
 
 async def test_a_killed_leader_is_replaced_and_returns(cluster: list[Process]) -> None:
-    """The others elect, write on, and the killed one catches up from its disk."""
+    """The others elect a new leader, and the killed node catches up after its restart."""
     leader = await leader_of(cluster)
     acknowledged = await put_until_killed(leader, "a", 100, leader)
     rest = [process for process in cluster if process is not leader]
@@ -139,7 +139,7 @@ async def test_a_killed_leader_is_replaced_and_returns(cluster: list[Process]) -
 
 
 async def test_a_killed_follower_delays_nobody(cluster: list[Process]) -> None:
-    """The quorum goes on, the follower returns and catches up, by snapshot if it must."""
+    """The quorum continues without a follower, which catches up after its restart."""
     leader = await leader_of(cluster)
     follower = next(process for process in cluster if process is not leader)
     await follower.kill()

@@ -1,4 +1,4 @@
-"""A log in the hand: commands applied one by one, with time and index under control."""
+"""A fixture that applies router commands one by one, with controlled time and index."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Join tokens are used as often as they may be, by everybody's count; who is revoked stays so."""
+"""Join tokens enforce their number of uses, and revocations persist."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ TOKEN = {"token_id": "0f", "public_key": b"\x02", "role": "sidecar", "expires_ms
 
 
 def test_a_use_is_one_key_however_often_it_asks(log) -> None:
-    """An answer that was lost costs nothing."""
+    """Repeated use with the same key counts once, so a lost response can be retried."""
     log(C.CreateJoinToken(**TOKEN, uses=2))
     for key in ("a", "a", "b", "a"):
         log(C.UseJoinToken(token_id="0f", used_for=key))
@@ -22,7 +22,7 @@ def test_a_use_is_one_key_however_often_it_asks(log) -> None:
 
 
 def test_a_token_that_is_gone_lets_nobody_in(log) -> None:
-    """Deleting it twice is no error."""
+    """A deleted token cannot be used, and deleting it twice is allowed."""
     log(C.CreateJoinToken(**TOKEN))
     log(C.DeleteJoinToken(token_id="0f", reason="lost"))
     assert not log(C.DeleteJoinToken(token_id="0f")).changed
@@ -31,7 +31,7 @@ def test_a_token_that_is_gone_lets_nobody_in(log) -> None:
 
 
 def test_there_is_a_bound_for_tokens(log, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each costs something of every handshake."""
+    """The number of tokens is limited, because each adds cost to every handshake."""
     monkeypatch.setattr(admission, "TOKENS_MAX", 1)
     log(C.CreateJoinToken(**TOKEN))
     with pytest.raises(CommandRejected, match="delete some"):
@@ -39,7 +39,7 @@ def test_there_is_a_bound_for_tokens(log, monkeypatch: pytest.MonkeyPatch) -> No
 
 
 def test_who_is_revoked_is_remembered_as_long_as_his_certificates(log) -> None:
-    """Also by a snapshot."""
+    """A revocation survives snapshots and is dropped after `until_ms`."""
     log(C.RevokeIdentity(identity="/operator/ann", until_ms=10**13, reason="left"))
     again = RouterState.from_bytes(log.state.to_bytes())
     assert again.revoked == log.state.revoked

@@ -1,4 +1,4 @@
-"""The table of commands, and all or nothing around it."""
+"""Command dispatch, and the atomicity of applying commands."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def test_the_table_is_the_vocabulary():
 
 
 def test_a_command_without_a_rule_stops_the_node(log):
-    """Anything but `CommandRejected` is fatal to the node that applies."""
+    """A command without a rule raises UnknownCommand, which is fatal to the node."""
 
     class Teleport(RouterCommand):
         kind: str = "teleport"
@@ -28,7 +28,7 @@ def test_a_command_without_a_rule_stops_the_node(log):
 
 
 def test_a_refused_batch_changes_nothing(log):
-    """If the last of many documents is refused, the first is not recorded either."""
+    """If the last command of a batch is rejected, the earlier ones are rolled back."""
     log(C.CreatePipeline(pipeline_id="old", manifest=b"{}", digest="1"))
     before, revision = log.machine.snapshot(), log.state.revision
     with pytest.raises(CommandRejected, match=r"command 3 of 3: pipeline 'old' exists"):
@@ -70,7 +70,7 @@ def test_what_changes_nothing_moves_no_revision(log):
 
 
 def test_positions_and_renewals_leave_the_table_revision_alone(log):
-    """No sidecar's table is rebuilt because positions move on or heartbeats are noted."""
+    """Position commits and lease renewals do not cause sidecar tables to be rebuilt."""
     log.running()
     tables = log.state.table_revision
     commit = {"pipeline_id": "default/flights", "stage": "src", "partition": "1", "term": 1}

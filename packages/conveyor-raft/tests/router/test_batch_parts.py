@@ -1,4 +1,4 @@
-"""A batch in several entries: all of it, or nothing, whoever dies in between."""
+"""A batch that spans several entries is atomic, even if its proposer dies."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ def batch_of(count, size=100_000, first=0):
 
 
 def test_a_small_batch_stays_as_it_is():
-    """Earlier releases can read it."""
+    """A small batch is not split, so that earlier releases can read it."""
     batch = batch_of(3)
     assert parts_of(batch, "b1") == (batch,)
 
 
 def test_documents_that_are_alike_take_one_entry():
-    """A thousand small pipelines have 1.5 MB, and little to say."""
+    """A thousand similar pipelines, 1.5 MB in all, compress into one entry."""
     manifest = json.dumps({"kind": "Pipeline", "spec": ["the same"] * 80}).encode()
     one = {"manifest": manifest, "digest": "0f"}
     creations = tuple(C.CreatePipeline(pipeline_id=f"default/p{n}", **one) for n in range(1_000))
@@ -43,7 +43,7 @@ def test_documents_that_are_alike_take_one_entry():
 
 
 def test_the_last_part_lets_the_whole_take_effect(log):
-    """Until then nothing is there, after it nothing waits; the outcome is the batch's."""
+    """Nothing changes until the last part, which returns the outcome of the whole batch."""
     *first, last = parts_of(batch_of(20), "b1")
     assert len(first) >= 2
     assert all(len(part.encode()) < ENTRY_BYTES_MAX for part in (*first, last))
@@ -58,7 +58,7 @@ def test_the_last_part_lets_the_whole_take_effect(log):
 
 
 def test_what_waits_is_part_of_a_snapshot(log):
-    """A router that starts in between goes on; with nothing waiting, older ones read it, too."""
+    """Pending parts survive a snapshot, whose format is unchanged when there are none."""
     assert b"waiting_parts" not in log.machine.snapshot()
     *first, last = parts_of(batch_of(20), "b1")
     for part in first:
@@ -71,7 +71,7 @@ def test_what_waits_is_part_of_a_snapshot(log):
 
 
 def test_another_batch_takes_the_place_of_one_that_was_left(log):
-    """Its proposer died; what it would add to it later is refused."""
+    """A new batch replaces an abandoned one, whose later parts are rejected."""
     left = parts_of(batch_of(20), "b1")
     log(left[0])
     for part in parts_of(batch_of(20, first=50), "b2"):
@@ -83,7 +83,7 @@ def test_another_batch_takes_the_place_of_one_that_was_left(log):
 
 
 def test_what_was_left_can_be_removed(log):
-    """It would be part of every snapshot."""
+    """A clearing part removes an abandoned batch, which would otherwise stay in snapshots."""
     log(parts_of(batch_of(20), "b1")[0])
     log(clearing_part("b2"))
     assert log.state.waiting_parts == {}
@@ -91,7 +91,6 @@ def test_what_was_left_can_be_removed(log):
 
 
 def test_one_refused_command_refuses_the_whole(log):
-    """As in a batch of one entry."""
     log(C.CreatePipeline(pipeline_id="default/p7", manifest=b"{}", digest="0f"))
     *first, last = parts_of(batch_of(20), "b1")
     for part in first:
@@ -102,12 +101,12 @@ def test_one_refused_command_refuses_the_whole(log):
 
 
 def test_bytes_that_are_no_batch_are_refused(log):
-    """And stop no node."""
+    """Parts that do not decode to a batch are rejected without stopping the node."""
     with pytest.raises(CommandRejected, match="no batch"):
         log(C.BatchPart(batch_id="b1", number=0, last=True, data=b"nonsense"))
 
 
 def test_a_batch_that_is_too_large_is_never_proposed():
-    """Whoever makes it is told."""
+    """Splitting an oversized batch raises ValueError."""
     with pytest.raises(ValueError, match="too large"):
         parts_of(batch_of(220, size=256 * 1024), "b1")

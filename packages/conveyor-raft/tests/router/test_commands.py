@@ -120,7 +120,6 @@ EXAMPLES = (
 
 
 def test_every_variant_has_an_example():
-    """The examples below stand for the whole vocabulary."""
     assert {type(one) for one in EXAMPLES} == set(VARIANTS)
 
 
@@ -157,14 +156,13 @@ def test_long_names_of_assignment():
 
 
 def test_service_name_defaults_to_the_id():
-    """The specification's short registration needs no name."""
     command = C.RegisterService(service_id="service-123", service_type="Source", endpoint="a:1")
     assert command.service_name == "service-123"
 
 
 @pytest.mark.parametrize("index", [3, None])
 def test_a_slot_of_what_is_recorded_is_like_any_other(index):
-    """Only that nothing in it is checked again."""
+    """`of_recorded` skips validation but yields a slot equal to a validated one."""
     slot = PartitionSlot.of_recorded("é/1", index, bounded=True)
     checked = PartitionSlot(partition="é/1", index=index, bounded=True)
     assert (slot, repr(slot), hash(slot)) == (checked, repr(checked), hash(checked))
@@ -192,7 +190,7 @@ def test_a_slot_of_what_is_recorded_is_like_any_other(index):
     ],
 )
 def test_unknown_bytes_raise(data, words):
-    """What this release cannot read is named and never skipped."""
+    """An unreadable command raises an error with the reason, and is never skipped."""
     with pytest.raises(UnknownCommand, match=words):
         RouterCommand.decode(data)
 
@@ -220,12 +218,12 @@ def test_unknown_bytes_raise(data, words):
     ],
 )
 def test_bounds_are_kept_at_the_door(wrong):
-    """What breaks a bound never becomes a command."""
+    """Invalid fields are rejected when a command is constructed."""
     with pytest.raises(ValidationError):
         wrong()
 
 
 @pytest.mark.parametrize("endpoint", ["10.0.0.1:50051", "pod-a.svc:9091", "[2001:db8::1]:9091"])
 def test_endpoints_are_host_and_port(endpoint):
-    """Names, IPv4 and bracketed IPv6."""
+    """Endpoints may use host names, IPv4 addresses and bracketed IPv6 addresses."""
     C.RegisterSidecar(sidecar_id="s", endpoint=endpoint, boot_id="b")

@@ -31,7 +31,7 @@ def commit(**change):
 
 
 def test_each_change_of_membership_is_a_generation(log):
-    """Joining again unchanged is none, and disturbs nobody."""
+    """Each membership change starts a generation, but an unchanged rejoin does not."""
     log(join("a", names=("t/0", "t/1")))
     log(join("b"))
     assert log.state.groups["g"].generation == 2
@@ -52,7 +52,7 @@ def test_partition_numbers_are_append_only(log):
 
 
 def test_an_assignment_is_for_its_generation(log):
-    """Computed for another generation, given twice, or of no member: refused."""
+    """An assignment with a wrong generation, partition or member is rejected."""
     log(join("a", names=("0", "1")))
     log(give(1, a=(1, 0)))
     assert log.state.groups["g"].members[0].partitions == (0, 1)
@@ -67,7 +67,7 @@ def test_an_assignment_is_for_its_generation(log):
 
 
 def test_offsets_are_fenced_and_monotone(log):
-    """An old generation or somebody else's partition is refused; older offsets change nothing."""
+    """Commits from an old generation or a non-owner are fenced; older offsets are ignored."""
     log(join("a", names=("0", "1")))
     log(give(1, a=(0,)))
     log(commit())

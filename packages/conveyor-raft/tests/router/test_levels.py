@@ -1,4 +1,4 @@
-"""Levels: what routers of an earlier release cannot read is known before it is proposed."""
+"""Feature levels identify what older routers cannot read before it is proposed."""
 
 from __future__ import annotations
 
@@ -36,14 +36,14 @@ def test_what_the_first_release_knows_needs_nobodys_word():
 
 
 def test_more_partitions_than_the_first_release_takes():
-    """It would refuse what the others record, so its state would be another one."""
+    """Over 4,096 partitions need level 2, because the first release would reject them."""
     state = RouterState()
     assert level_of(offering(4_096), state) == 1
     assert level_of(C.Batch(commands=(C.Noop(), offering(4_097))), state) == 2
 
 
 def test_partitions_that_are_known_count(log):
-    """The first release has a bound for all of a group together."""
+    """The first release's partition limit applies to a group's total."""
     names = tuple(map(str, range(4_000)))
     join = C.JoinGroup(group_id="g", member_id="m", service_name="s", partition_names=names)
     assert level_of(join, log.state) == 1
@@ -55,7 +55,7 @@ def test_partitions_that_are_known_count(log):
 
 
 def test_a_later_field_stands_in_the_log_only_if_it_is_used(monkeypatch):
-    """At its default an earlier release reads the command as ever."""
+    """A newer field is omitted at its default, so an earlier release can read the command."""
     monkeypatch.setattr(
         levels,
         "COMMAND_FIELDS",
@@ -88,7 +88,7 @@ def test_a_later_value_of_an_old_field(monkeypatch):
 
 
 def test_a_snapshot_says_which_level_it_needs(monkeypatch):
-    """An earlier release reads it as long as nothing later is in it, and else refuses it."""
+    """A snapshot's version is the highest level that its content needs."""
     monkeypatch.setattr(levels, "RECORD_FIELDS", {"sidecars.pod_name": 2})
     sidecar = SidecarRecord(sidecar_id="pod-a", endpoint="10.0.0.1:9091")
     state = RouterState()
@@ -139,7 +139,7 @@ def test_the_way_to_an_endpoint_is_recorded_once_all_routers_can_read_it(spec, l
 
 
 def test_a_quota_is_recorded_once_all_routers_can_read_it():
-    """What was there before stays readable for earlier releases."""
+    """Namespace manifests need level 2, and other manifests stay at level 1."""
     document = {"document": b"{}", "digest": "d"}
     put = C.PutManifest(document_kind="Sink", name="a", **document)
     assert level_of(put, RouterState()) == 1

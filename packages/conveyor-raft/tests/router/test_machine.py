@@ -1,4 +1,4 @@
-"""`RouterStateMachine` keeps conveyor-raft's protocol."""
+"""`RouterStateMachine` implements conveyor-raft's state machine protocol."""
 
 from __future__ import annotations
 
@@ -15,13 +15,11 @@ from conveyor_raft.router import (
 
 
 def test_it_is_a_state_machine():
-    """Types as the node wants them."""
     machine: StateMachine[RouterCommand, Outcome, RouterState] = RouterStateMachine.new()
     assert machine.state == RouterState()
 
 
 def test_only_commands_are_encoded():
-    """What is no command never reaches the log."""
     machine = RouterStateMachine()
     for wrong in ("noop", RouterCommand()):
         with pytest.raises(ValueError, match="not a router command"):
@@ -31,7 +29,7 @@ def test_only_commands_are_encoded():
 
 
 def test_a_generation_fences_everything_of_the_one_before(log):
-    """After a restoration owners stay, under terms that nobody had; watchers list again."""
+    """After a restore, owners keep their assignments under new terms, and watchers relist."""
     log.running()
     backup = log.machine.snapshot()
     log.sidecar("a", boot="b2")

@@ -40,7 +40,7 @@ def assign(sidecar_id, index=0, service_id=None, stage="src"):
 
 
 def test_documents_count_their_changes(log):
-    """Equal digests are no change."""
+    """A document's version increases only when its digest changes."""
 
     def put(digest):
         return C.PutManifest(document_kind="Sink", name="w", document=b"{}", digest=digest)
@@ -69,7 +69,7 @@ def test_an_update_is_another_version(log):
 
 
 def test_disabling_leaves_the_document_alone(log):
-    """Enable and disable are wishes about the same version."""
+    """Enabling and disabling do not change the pipeline's version."""
     log(create())
     log(C.DisablePipeline(pipeline_id=P))
     assert not log.state.pipelines[P].enabled
@@ -83,7 +83,7 @@ def test_disabling_leaves_the_document_alone(log):
 @pytest.mark.parametrize("ended", [PipelinePhase.FAILED, PipelinePhase.COMPLETED])
 @pytest.mark.parametrize("again", [update("d2"), C.EnablePipeline(pipeline_id=P)])
 def test_what_ended_is_looked_at_again_on_request(log, ended, again):
-    """A new document or an operator's word begins a failed or completed pipeline anew."""
+    """An update or EnablePipeline returns a failed or completed pipeline to Pending."""
     log(create())
     log(C.SetPipelinePhase(pipeline_id=P, phase=ended, reason="so"))
     log(again)
@@ -91,7 +91,7 @@ def test_what_ended_is_looked_at_again_on_request(log, ended, again):
 
 
 def test_the_life_of_a_pipeline_is_a_table(log):
-    """Steps that the table does not have are refused; a new reason always goes."""
+    """Phase transitions outside the table are rejected, but the reason can always change."""
     assert set(STEPS) == set(PipelinePhase)
     log(create())
     log.now_ms = 2_000
@@ -105,7 +105,7 @@ def test_the_life_of_a_pipeline_is_a_table(log):
 
 
 def test_a_pipeline_is_purged_only_after_it_was_deleted_and_stopped(log):
-    """Then nothing of it is left, but its terms are never given again."""
+    """Purging removes all of a pipeline's rows, but its terms are never reused."""
     log.running()
     log(
         C.CommitPositions(
@@ -131,7 +131,7 @@ def test_a_pipeline_is_purged_only_after_it_was_deleted_and_stopped(log):
 
 
 def test_the_term_rises_with_the_owner_and_only_then(log, make_offer):
-    """Sidecar or service: another owner is the next term; the same one is no change."""
+    """A different sidecar or service gets the next term, and the same owner keeps its own."""
     log.running()
     log.sidecar("b", make_offer("b-src"), make_offer("b-two", "127.0.0.1:2"))
     assert not log(assign("a")).changed
@@ -146,7 +146,7 @@ def test_the_term_rises_with_the_owner_and_only_then(log, make_offer):
 
 
 def test_another_instance_of_the_same_owner_is_another_place_not_another_term(log):
-    """The owner is sidecar, boot and service; the index is where it works."""
+    """Moving a partition between instances of the same owner keeps its term."""
     log.running()
     log(assign("a", index=1))
     log(give(("1", 1)))
@@ -155,7 +155,7 @@ def test_another_instance_of_the_same_owner_is_another_place_not_another_term(lo
 
 
 def test_removed_instances_release_their_partitions(log, make_offer):
-    """A partition that lost its owner keeps its term until the next one."""
+    """A partition that loses its owner keeps its term until it is reassigned."""
     log.running()
     log.sidecar("b", make_offer("b-src"))
     log(assign("b", index=1))
@@ -174,7 +174,7 @@ def test_removed_instances_release_their_partitions(log, make_offer):
 
 
 def test_a_revoked_partition_stays_with_its_owner_until_it_is_given(log, make_offer):
-    """Its commits still count. The same owner may keep it; another one gets the next term."""
+    """A revoked partition keeps its owner and term until it is assigned to another owner."""
 
     def row():
         return log.state.partitions[(P, "src", "1")]
@@ -200,7 +200,7 @@ def test_a_revoked_partition_stays_with_its_owner_until_it_is_given(log, make_of
 
 
 def test_a_partition_is_read_from_elsewhere_under_the_next_term(log):
-    """By the same owner; what was read before cannot move the new position."""
+    """A seek keeps the owner but raises the term, so older commits are fenced."""
     log.running()
 
     def commit(term, ordinal, **more):
@@ -231,7 +231,7 @@ def test_a_partition_is_read_from_elsewhere_under_the_next_term(log):
 
 
 def test_partitions_are_numbered_once(log):
-    """Numbers follow the first mention and never change."""
+    """Partitions are numbered in order of first assignment, and never renumbered."""
     log.running()
     log(give(("9", 0), ("2", None), ("0", None)))
     numbers = {row.partition: row.number for row in log.state.partitions_of(P)}
@@ -256,7 +256,7 @@ def test_partitions_are_numbered_once(log):
     ],
 )
 def test_decisions_that_the_log_overtook_are_refused(log, command, words):
-    """An owner that is not there gets nothing, and the state is as it was."""
+    """An assignment that names a missing owner or partition changes nothing."""
     log.running()
     before = log.machine.snapshot()
     with pytest.raises(CommandRejected, match=words):
@@ -265,7 +265,7 @@ def test_decisions_that_the_log_overtook_are_refused(log, command, words):
 
 
 def test_a_static_endpoint_needs_no_service(log):
-    """A document may say where the service is; any sidecar can call it."""
+    """A stage with a static endpoint can be assigned without a registered service."""
     log.running()
     slot = StageSlot(stage="sink", endpoint="10.0.0.7:50053")
     log(C.AssignPipeline(pipeline_id=P, sidecar_id="a", stages=(slot,)))

@@ -1,4 +1,4 @@
-"""Position commits: fenced by term, monotone, each judged by itself."""
+"""Position commits are fenced by term, monotonic, and validated individually."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def at(log, partition="1"):
 
 
 def test_one_stale_commit_does_not_harm_the_others(log, make_offer):
-    """The old owner of one partition is refused; the rest of the batch is recorded."""
+    """A fenced commit is rejected, and the rest of its batch is recorded."""
     log.running()
     log.sidecar("a", make_offer("a-src"), boot="b2")
     outcome = send(log, commit("1", term=1, ordinal=9), commit("2", term=2, ordinal=4))
@@ -41,7 +41,7 @@ def test_one_stale_commit_does_not_harm_the_others(log, make_offer):
 
 
 def test_positions_only_move_on(log):
-    """A repeated or older commit is taken and changes nothing."""
+    """A repeated or older commit is accepted but changes nothing."""
     log.running()
     send(log, commit(ordinal=5, position=b"five"))
     assert not send(log, commit(ordinal=5, position=b"other")).changed
@@ -52,7 +52,7 @@ def test_positions_only_move_on(log):
 
 
 def test_finished_is_for_ever(log):
-    """The end may come with the last position or after it; nothing follows it."""
+    """A finished partition accepts no later position."""
     log.running()
     send(log, commit(ordinal=5))
     send(log, commit(ordinal=5, finished=True))
@@ -64,14 +64,14 @@ def test_finished_is_for_ever(log):
 
 
 def test_an_empty_partition_finishes_at_the_beginning(log):
-    """Nothing was read, and that is recorded."""
+    """A partition can finish without any position."""
     log.running()
     send(log, commit(ordinal=0, position=None, finished=True))
     assert (at(log).position, at(log).finished) == (None, True)
 
 
 def test_the_last_owner_may_still_commit_until_the_next_one(log):
-    """A partition without an owner takes the last commits of its last one."""
+    """An unassigned partition still accepts commits from its last owner."""
     log.running()
     log(C.DeregisterSidecar(sidecar_id="a"))
     assert not send(log, commit(ordinal=8)).refused
@@ -79,7 +79,7 @@ def test_the_last_owner_may_still_commit_until_the_next_one(log):
 
 
 def test_what_was_never_given_is_refused(log):
-    """An unknown partition and a term from the future are named."""
+    """Commits for an unknown partition or a future term are rejected."""
     log.running()
     outcome = send(log, commit("7"), commit("1", term=5))
     assert [one.code for one in outcome.refused] == [RefusalCode.UNKNOWN, RefusalCode.INVALID]

@@ -1,4 +1,4 @@
-"""Checkpoints of those who keep their own account: they only rise, and say when they did not."""
+"""Offsets, watermarks and checkpoints that services commit themselves only increase."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Log:
     ],
 )
 def test_offsets_and_watermarks_are_monotone(command, field, table):
-    """An older or equal one changes nothing and is reported; partitions are apart."""
+    """An older or equal value is reported as outdated, and partitions are independent."""
     log = Log()
     for value, changed in ((5, True), (9, True), (9, False), (7, False)):
         outcome = log.apply(command(source_id="s", partition="0", **{field: value}))
@@ -46,7 +46,7 @@ def test_offsets_and_watermarks_are_monotone(command, field, table):
 
 
 def test_the_newest_checkpoint_of_a_service_is_kept_until_it_is_forgotten():
-    """By its number; an older one never replaces it, nor makes it be forgotten."""
+    """An older checkpoint number neither replaces nor deletes a newer checkpoint."""
     log = Log()
     log.apply(C.SaveServiceCheckpoint(service_id="s", checkpoint=2, data=b"two"))
     log.apply(C.SaveServiceCheckpoint(service_id="s", checkpoint=1, data=b"one"))
@@ -59,7 +59,7 @@ def test_the_newest_checkpoint_of_a_service_is_kept_until_it_is_forgotten():
 
 
 def test_group_offsets_are_among_the_checkpoints():
-    """What `CommitGroupOffset` has recorded, by group and partition."""
+    """`CommitGroupOffset` appears in the checkpoints, by group and partition."""
     log = Log()
     log.apply(
         C.JoinGroup(group_id="g", member_id="m", service_name="s", partition_names=("topic/0",))
@@ -74,7 +74,7 @@ def test_group_offsets_are_among_the_checkpoints():
 
 
 def test_checkpoints_are_in_the_snapshot_and_in_no_sidecars_table():
-    """They move the revision, not that of the tables, and crowd nothing out of the history."""
+    """Checkpoints advance the revision, but neither the table revision nor the history."""
     log = Log()
     log.apply(C.CommitSourceOffset(source_id="s", partition="0", offset=5))
     log.apply(C.SaveServiceCheckpoint(service_id="s", checkpoint=2, data=b"\xff\x00"))
@@ -86,7 +86,7 @@ def test_checkpoints_are_in_the_snapshot_and_in_no_sidecars_table():
 
 
 def test_their_number_is_bounded(monkeypatch):
-    """Beyond it new ones are refused, and the others go on."""
+    """At the limit, new checkpoints are rejected and existing ones can still advance."""
     monkeypatch.setattr(progress, "CHECKPOINTS_MAX", 1)
     log = Log()
     log.apply(C.CommitSourceOffset(source_id="s", partition="0", offset=5))
@@ -96,7 +96,7 @@ def test_their_number_is_bounded(monkeypatch):
 
 
 def test_who_is_heard_of_has_its_lease_renewed_by_the_time_of_the_log():
-    """One by one; nobody has to act on it, so no revision moves; strangers are refused."""
+    """A heartbeat renews a registered lease in log time without advancing the revision."""
     log = Log()
     log.apply(C.RegisterSidecar(sidecar_id="pod", endpoint="a:1"))
     log.apply(C.RegisterService(service_id="s", service_type="Sink", endpoint="a:2"))

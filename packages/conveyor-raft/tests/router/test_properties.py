@@ -1,4 +1,4 @@
-"""What holds for every sequence of commands (seeded; a failure names its example)."""
+"""Properties that hold for every sequence of commands."""
 
 from __future__ import annotations
 
@@ -175,7 +175,7 @@ PROLOGUE = [
         for one in ("a", "b")
     ),
 ]
-"""So that most of what follows has something to work on."""
+"""Initial state, so that most generated commands have an effect."""
 histories = st.lists(commands, min_size=40, max_size=60).map(lambda more: [*PROLOGUE, *more])
 
 
@@ -192,9 +192,9 @@ def apply(machine: RouterStateMachine, index: int, command: RouterCommand) -> bo
 @settings(derandomize=True)
 @given(history=histories, cut=st.integers(0, 50))
 def test_every_replica_has_the_same_bytes(history, cut):
-    """Live, or restored from a snapshot somewhere on the way: the same state, byte for byte.
+    """A replica restored from any snapshot matches a live one byte for byte.
 
-    And a refused command leaves no trace.
+    A rejected command changes nothing.
     """
     live, late = RouterStateMachine(), RouterStateMachine()
     for index, command in enumerate(history, start=1):
@@ -213,10 +213,7 @@ def test_every_replica_has_the_same_bytes(history, cut):
 @settings(derandomize=True)
 @given(history=histories)
 def test_terms_only_rise_and_tell_owners_apart(history):
-    """Of one instance or partition, each term has had one owner, whatever came between.
-
-    And indexes say what the tables say.
-    """
+    """Each term of an instance or partition has one owner, and indexes match the tables."""
     machine = RouterStateMachine()
     highest: dict[tuple, int] = {}
     owners: dict[tuple, tuple] = {}

@@ -1,4 +1,4 @@
-"""Records that kill their services: remembered once, bounded, released, gone with the pipeline."""
+"""Quarantined poison records: deduplication, limit, release and purge."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def fingerprints(log) -> list[int]:
 
 
 def test_a_record_is_remembered_once(known):
-    """The second report of the same record changes nothing; tables are made anew for the first."""
+    """The first report advances the table revision, and a second changes nothing."""
     tables = known.state.table_revision
     assert known(C.QuarantineRecords(pipeline_id=P, records=(poison(1),))).changed
     assert known.state.table_revision > tables
@@ -38,7 +38,7 @@ def test_a_record_is_remembered_once(known):
 
 
 def test_the_oldest_make_room(known, monkeypatch):
-    """The bound is the pipeline's; what came last stays."""
+    """At a pipeline's limit, the oldest quarantined records are evicted."""
     monkeypatch.setattr(quarantine, "QUARANTINE_MAX", 3)
     for number in range(5):
         known(C.QuarantineRecords(pipeline_id=P, records=(poison(number),)))
@@ -46,7 +46,7 @@ def test_the_oldest_make_room(known, monkeypatch):
 
 
 def test_a_release_forgets_it_in_every_stage(known):
-    """Releasing what is not there is no error."""
+    """A release covers all stages and ignores unknown fingerprints."""
     records = (poison(1), poison(1, "store"), poison(2))
     known(C.QuarantineRecords(pipeline_id=P, records=records))
     release = C.ReleaseRecords(pipeline_id=P, fingerprints=(f"{1:032x}", f"{7:032x}"))
@@ -56,7 +56,7 @@ def test_a_release_forgets_it_in_every_stage(known):
 
 
 def test_it_lives_in_snapshots_and_goes_with_its_pipeline(known):
-    """And a pipeline that nobody knows has none."""
+    """The quarantine survives a snapshot and is purged with its pipeline."""
     known(C.QuarantineRecords(pipeline_id=P, records=(poison(1),)))
     again = RouterState.from_bytes(known.state.to_bytes())
     assert again.quarantine == known.state.quarantine != {}

@@ -1,4 +1,4 @@
-"""Outcomes as bytes: a repeated command within a session has its first answer."""
+"""Outcome encoding, which lets a session repeat a command's first result."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ outcomes = st.recursive(
 
 @given(outcomes)
 def test_bytes_come_back_as_the_same_outcome(outcome):
-    """With all types; and equal outcomes are equal bytes."""
+    """Outcomes round-trip with their types, and the encoding is canonical."""
     data = encode_outcome(outcome)
     again = decode_outcome(data)
     assert again == outcome
@@ -73,7 +73,6 @@ def test_golden_bytes():
 
 
 def test_there_are_golden_bytes_for_every_refusal():
-    """A new code needs a line."""
     seen = {refusal.code for outcome in EXAMPLES for refusal in outcome.refused}
     assert seen == set(RefusalCode)
 
@@ -93,13 +92,12 @@ def test_there_are_golden_bytes_for_every_refusal():
     ],
 )
 def test_other_bytes_are_refused(data, words):
-    """Another release's, damaged ones, and those that are not canonical."""
+    """Unknown versions, corrupt bytes and non-canonical encodings are rejected."""
     with pytest.raises(UnknownResult, match=words):
         decode_outcome(data)
 
 
 def test_only_outcomes_are_encoded():
-    """Anything else is not kept, and so says the session."""
     with pytest.raises(TypeError, match="is not the outcome"):
         encode_outcome("done")
 
@@ -117,7 +115,7 @@ class Sessions:
         return self.layer.apply(Entry(self.index, 1, 1_000, decoded))
 
     def restart(self):
-        """Another node, from the snapshot."""
+        """Replace the layer with one restored from a snapshot."""
         data = snapshot_bytes(self.layer.snapshot())
         self.layer = SessionLayer(RouterStateMachine())
         restore_bytes(self.layer, data)
@@ -129,7 +127,7 @@ SERVICE = RouterCommand.RegisterService(
 
 
 def test_a_repeated_command_has_the_first_answer():
-    """It changed something then, and would not now; also on a node that has only the snapshot."""
+    """A repeated command returns its first outcome, even after a restore from a snapshot."""
     log = Sessions()
     session = log.apply(OpenSession(60_000))
     first = log.apply(InSession(session, 1, 0, SERVICE))
@@ -143,7 +141,7 @@ def test_a_repeated_command_has_the_first_answer():
 
 
 def test_a_repeated_command_that_was_refused_is_refused_again():
-    """In the same words, although it would be accepted by now."""
+    """A repeated command gets the same code and message as its first rejection."""
     log = Sessions()
     session = log.apply(OpenSession(60_000))
     enable = RouterCommand.EnablePipeline(pipeline_id="default/flights")

@@ -17,7 +17,7 @@ def register(service_id="s", **more):
 
 
 def test_registering_again_keeps_the_first_time_and_renews_the_rest(log):
-    """A service has one registration, begun when it first came."""
+    """Re-registration keeps the original registration time and resets the health."""
     log(register(labels={"b": "2", "a": "1"}))
     log(C.UpdateServiceHealth(service_id="s", health="Unhealthy", reason="silent"))
     log.now_ms = 9_000
@@ -29,7 +29,6 @@ def test_registering_again_keeps_the_first_time_and_renews_the_rest(log):
 
 
 def test_health_is_recorded_with_its_reason(log):
-    """Who looks later finds out why."""
     log(register())
     log(C.UpdateServiceHealth(service_id="s", health="Degraded", reason="answers in 2 s"))
     record = log.state.services["s"]
@@ -40,14 +39,13 @@ def test_health_is_recorded_with_its_reason(log):
 
 
 def test_deregistering_is_idempotent(log):
-    """Removing what is not there is no error and no change."""
     log(register())
     assert log(C.DeregisterService(service_id="s")).changed
     assert not log(C.DeregisterService(service_id="s")).changed
 
 
 def test_an_expiry_ends_only_the_registration_it_was_decided_about(log):
-    """A service that came back between the decision and the log keeps its registration."""
+    """A service that re-registers before its expiry is applied stays registered."""
     log(register("stays"))
     log(register("goes"))
     old = log.state.services["stays"].registered_revision
@@ -69,7 +67,7 @@ def test_an_expiry_ends_only_the_registration_it_was_decided_about(log):
 
 
 def test_a_sidecars_service_is_the_sidecars(log, make_offer):
-    """Nobody else registers, deregisters or expires what a sidecar brought."""
+    """A sidecar's service cannot be registered, deregistered or expired on its own."""
     log.sidecar("a", make_offer("s"))
     for command in (register("s"), C.DeregisterService(service_id="s")):
         with pytest.raises(CommandRejected) as caught:

@@ -1,4 +1,4 @@
-"""Sidecars: one-step registration, boots, first registration wins, the ways to go."""
+"""Sidecar registration, boots, endpoint conflicts and removal."""
 
 from __future__ import annotations
 
@@ -19,7 +19,6 @@ def terms(log):
 
 
 def test_a_registration_replaces_the_service_list(log, make_offer):
-    """What the sidecar no longer names is gone, in the same step."""
     log.sidecar("a", make_offer("one", "127.0.0.1:1"), make_offer("two", "127.0.0.1:2"))
     log.sidecar("a", make_offer("two", "127.0.0.1:2"), make_offer("three", "127.0.0.1:3"))
     assert sorted(log.state.services) == ["three", "two"]
@@ -29,7 +28,7 @@ def test_a_registration_replaces_the_service_list(log, make_offer):
 
 
 def test_the_first_registration_of_an_endpoint_wins(log, make_offer):
-    """The second sidecar is told which service it did not get, and who has it."""
+    """The second sidecar learns which service was rejected and which sidecar holds it."""
     log.sidecar("a", make_offer("a-s", "10.0.0.1:50051"))
     outcome = log.sidecar(
         "b", make_offer("b-s", "10.0.0.1:50051"), make_offer("b-t", "127.0.0.1:1")
@@ -38,14 +37,14 @@ def test_the_first_registration_of_an_endpoint_wins(log, make_offer):
         (0, "b-s", RefusalCode.TAKEN, "a")
     ]
     assert log.state.sidecars["b"].service_ids == ("b-t",)
-    # The same sidecar may register again, and who goes silent loses its claim.
+    # The same sidecar may register again, and an unhealthy one loses its claim.
     assert not log.sidecar("a", make_offer("a-s", "10.0.0.1:50051")).refused
     log(C.UpdateSidecarHealth(sidecar_id="a", health="Unhealthy", reason="silent"))
     assert not log.sidecar("b", make_offer("b-s", "10.0.0.1:50051")).refused
 
 
 def test_processes_of_one_sidecar_share_its_services(log, make_offer):
-    """Against others they hold what any of them has, and the first one what all have."""
+    """A sidecar's workers share its endpoints, and hold their own against other sidecars."""
     shared, own = "10.0.0.1:50051", "10.0.0.1:50052"
     second = {"sidecar_id": "a-2", "endpoint": "a.pod:1", "boot_id": "b", "worker_of": "a"}
     services = (make_offer("a-2-s", shared), make_offer("a-2-t", own))
@@ -80,7 +79,7 @@ def test_loopback_means_the_sidecars_own_machine():
 
 
 def test_a_new_boot_raises_the_terms_and_keeps_the_owner(log, make_offer):
-    """What the dead process still has on the way is fenced; nothing moves."""
+    """A restart fences the old process's commits without moving any assignment."""
     log.running()
     assert terms(log) == (1, [1, 1])
     log.sidecar("a", make_offer("a-src"))
@@ -92,7 +91,7 @@ def test_a_new_boot_raises_the_terms_and_keeps_the_owner(log, make_offer):
 
 
 def test_a_replaced_boot_does_not_come_back(log, make_offer):
-    """Two processes with one id: the newer keeps it until its lease ends, the older is told."""
+    """A replaced boot is rejected until the newer one becomes unhealthy."""
     log.sidecar("a", make_offer("a-src"))
     log.sidecar("a", make_offer("a-src"), boot="b2")
     with pytest.raises(CommandRejected, match="another process has registered") as caught:
@@ -106,7 +105,6 @@ def test_a_replaced_boot_does_not_come_back(log, make_offer):
 
 
 def test_replaced_boots_are_bounded(log, make_offer):
-    """A sidecar that starts again all day does not fill the state."""
     for number in range(50):
         log.sidecar("a", make_offer("a-src"), boot=f"b{number}")
     assert log.state.sidecars["a"].replaced_boots == tuple(f"b{n}" for n in range(41, 49))
@@ -123,7 +121,7 @@ def test_replaced_boots_are_bounded(log, make_offer):
     ids=["its word", "its lease"],
 )
 def test_a_sidecar_that_ends_takes_everything_with_it(log, end):
-    """Services, locations and instances go in one step; partitions wait, with their last term."""
+    """Services and instances are removed at once, and partitions keep their last term."""
     log.running()
     before = log.state.revision
     log(end(log))
@@ -139,7 +137,7 @@ def test_a_sidecar_that_ends_takes_everything_with_it(log, end):
 
 
 def test_an_older_boot_or_registration_ends_nothing(log, make_offer):
-    """What was decided about the past does not harm the present."""
+    """Commands about an earlier boot or registration do not affect the current one."""
     log.running()
     log.sidecar("a", make_offer("a-src"), boot="b2")
     with pytest.raises(CommandRejected, match="has started again as 'b2'"):
@@ -153,7 +151,7 @@ def test_an_older_boot_or_registration_ends_nothing(log, make_offer):
 
 
 def test_services_fall_ill_and_recover_with_their_sidecar(log, make_offer):
-    """A service that was ill by itself stays ill when its sidecar is heard of again."""
+    """A service with its own health problem stays unhealthy when its sidecar recovers."""
     log.sidecar("a", make_offer("well", "a:1"), make_offer("ill", "a:2"))
     log(C.UpdateSidecarHealth(sidecar_id="a", health="Unhealthy", reason="silent"))
     well = log.state.services["well"]
@@ -165,7 +163,7 @@ def test_services_fall_ill_and_recover_with_their_sidecar(log, make_offer):
 
 
 def test_draining_lasts_for_the_boot(log, make_offer):
-    """A rescan does not end a drain; a new process does, and so does whoever takes it back."""
+    """A drain survives re-registration, and ends with a new boot or when it is cancelled."""
     log.sidecar("a", make_offer("s"))
     log(C.DrainSidecar(sidecar_id="a", reason="going"))
     log.sidecar("a", make_offer("s"))
@@ -180,14 +178,14 @@ def test_draining_lasts_for_the_boot(log, make_offer):
 
 
 def test_a_service_id_is_given_once(log, make_offer):
-    """Two services of one id would be one; the registration is refused as a whole."""
+    """A registration with a duplicate service ID is rejected as a whole."""
     with pytest.raises(CommandRejected, match="twice"):
         log.sidecar("a", make_offer("s", "a:1"), make_offer("s", "a:2"))
     assert not log.state.sidecars
 
 
 def test_registering_again_unchanged_moves_no_revision(log, make_offer):
-    """A rescan that found nothing new costs nobody a new table; an old expiry still misses."""
+    """An unchanged re-registration rebuilds no table, but still outdates an old expiry."""
     log.sidecar("a", make_offer("s"))
     log.now_ms = 9_000
     assert not log.sidecar("a", make_offer("s")).changed
@@ -201,9 +199,7 @@ def test_registering_again_unchanged_moves_no_revision(log, make_offer):
 
 @pytest.mark.parametrize("name", ["", "a/b"])
 def test_a_service_has_a_name_that_every_router_can_read(name):
-    """One without is named by its id, which may have characters that a name has not: such a command
-    would stop each router that finds it in its log.
-    """
+    """An ID used as the default name is validated, or the command would stop every router."""
     fields = {"service_type": "Sink", "endpoint": "127.0.0.1:1", "service_name": name}
     with pytest.raises(ValidationError, match="service_name"):
         ServiceOffer(service_id="a/1/b", **fields)

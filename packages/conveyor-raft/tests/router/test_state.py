@@ -14,7 +14,7 @@ P = "default/flights"
 
 
 def test_a_snapshot_is_the_state(log):
-    """Restored elsewhere, it answers and encodes alike, indexes included."""
+    """A restored state has the same contents, indexes and encoding."""
     log.running()
     commit = {"pipeline_id": P, "stage": "src", "partition": "1", "term": 1, "ordinal": 3}
     log(C.CommitPositions(commits=({**commit, "position": b"\x00\xff"},)))
@@ -34,7 +34,7 @@ def test_a_snapshot_is_the_state(log):
 
 
 def test_partitions_are_listed_by_number(log, make_offer):
-    """However their names sort, also after a snapshot, and after a refused command."""
+    """Partitions are ordered by number, also after a snapshot and after a rollback."""
     log.running()
     names = ("b", "a", "10", "9")
     slots = tuple({"partition": name, "index": 0} for name in names)
@@ -52,7 +52,7 @@ def test_partitions_are_listed_by_number(log, make_offer):
 
 
 def test_equal_partitions_are_in_memory_once(log, make_offer):
-    """A source's instances have the same thousands of names; also after a snapshot."""
+    """Services with equal partition lists share one tuple, also after a snapshot."""
     for sidecar_id in ("a", "b"):
         names = tuple(f"topic/{number}" for number in range(3))
         log.sidecar(sidecar_id, make_offer(f"{sidecar_id}-src", partitions=names))
@@ -63,7 +63,7 @@ def test_equal_partitions_are_in_memory_once(log, make_offer):
 
 
 def test_a_restored_state_knows_no_past(log):
-    """A watcher from before the snapshot lists again; from the snapshot on it can follow."""
+    """A restored state has no history, so watchers from before the snapshot must relist."""
     log.running()
     log.machine.restore(log.machine.snapshot())
     revision = log.state.revision
@@ -98,7 +98,7 @@ def test_what_is_no_snapshot_is_refused_and_leaves_the_state_alone(log, data):
 
 
 def test_history_is_bounded_and_never_tells_half_a_revision(log, monkeypatch):
-    """Who is too far behind is told so, instead of missing something."""
+    """History older than the limit returns None instead of an incomplete revision."""
     monkeypatch.setattr(module, "HISTORY_MAX", 4)
     for number in range(4):
         put = C.PutManifest(document_kind="Sink", name="w", document=b"{}", digest=str(number))
@@ -115,7 +115,7 @@ def test_history_is_bounded_and_never_tells_half_a_revision(log, monkeypatch):
 
 
 def test_changes_say_what_happened(log):
-    """Made, changed, removed; once per record and entry."""
+    """The history reports each record's creation, change or removal once per entry."""
     log(C.CreatePipeline(pipeline_id=P, manifest=b"{}", digest="1"))
     log(C.SetPipelinePhase(pipeline_id=P, phase="Pending", reason="no sink"))
     log(C.Batch(commands=(C.DeletePipeline(pipeline_id=P), C.PurgePipeline(pipeline_id=P))))
@@ -127,7 +127,7 @@ def test_changes_say_what_happened(log):
 
 
 def test_what_was_touched_is_told_once(log):
-    """A pipeline is touched by all that is recorded of it, but not by positions that move on."""
+    """Any change to a pipeline marks it as touched, except an advancing position."""
     log.running()
     start = log.state.revision
     commit = {"pipeline_id": P, "stage": "src", "partition": "1", "term": 1}
@@ -149,7 +149,7 @@ def test_what_was_touched_is_told_once(log):
 
 
 def test_too_many_touched_things_are_forgotten(log, monkeypatch):
-    """Whoever knew an older revision looks at everything again."""
+    """Beyond the limit, `touched_since` returns None and the caller must rescan."""
     monkeypatch.setattr(module, "TOUCHED_MAX", 2)
     for name in "abc":
         log(C.PutManifest(document_kind="Sink", name=name, document=b"{}", digest="1"))
@@ -158,7 +158,7 @@ def test_too_many_touched_things_are_forgotten(log, monkeypatch):
 
 
 def test_what_ends_is_found_without_a_search(log):
-    """Revoked partitions and whatever drains, before and after a restore."""
+    """Indexes of revoked partitions and draining objects survive a restore."""
     log.running()
     log(C.RevokeSourcePartitions(pipeline_id=P, stage="src", partitions=("1",)))
     log(C.DrainSidecar(sidecar_id="a"))

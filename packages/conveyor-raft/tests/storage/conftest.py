@@ -1,4 +1,4 @@
-"""What the storage tests share: frames, memberships, first states."""
+"""Shared fixtures of the storage tests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Our storages keep what every `LogStorage` promises: the public conformance kit, over each."""
+"""The built-in storages pass the public `LogStorage` conformance checks."""
 
 from __future__ import annotations
 
@@ -23,5 +23,4 @@ def place(request: pytest.FixtureRequest, tmp_path: Path) -> Place:
 @pytest.mark.asyncio
 @pytest.mark.parametrize("check", STORAGE_CHECKS, ids=lambda check: check.__name__)
 async def test_storage(check: StorageCheck, place: Place) -> None:
-    """What the check's own docstring says."""
     await check(place)

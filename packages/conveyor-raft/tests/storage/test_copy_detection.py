@@ -1,4 +1,4 @@
-"""A copy is told from its original on every kind of disk, and an original from a copy."""
+"""Copied data directories are distinguished from originals on every kind of disk."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def passes(path: Path, *, same_inode: bool) -> bool:
 
 @pytest.mark.parametrize("same_inode", [True, False])
 def test_the_time_of_birth_decides(directory: Path, *, same_inode: bool) -> None:
-    """A mount that numbers its files anew makes no copy; a copy that gets the old number is one."""
+    """The birth time identifies a copy, whether or not the inode number has changed."""
     copy = directory.with_name("copy")
     shutil.copytree(directory, copy)
     assert passes(directory, same_inode=same_inode)
@@ -50,7 +50,7 @@ def test_the_time_of_birth_decides(directory: Path, *, same_inode: bool) -> None
 
 
 def test_a_backup_that_is_put_back_is_a_copy(directory: Path) -> None:
-    """Though ext4 mostly gives its files the inodes of those that were deleted."""
+    """A restored directory is a copy, even if ext4 reuses the deleted files' inodes."""
     backup = directory.with_name("backup")
     shutil.copytree(directory, backup)
     shutil.rmtree(directory)
@@ -64,7 +64,7 @@ def test_a_backup_that_is_put_back_is_a_copy(directory: Path) -> None:
 def test_a_disk_without_births(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, births: str
 ) -> None:
-    """The inode decides, or the mark that nobody touches; a copy of the mark is another one."""
+    """Without birth times, the inode or the marker file identifies the original."""
     made_up = births == "made up"
     monkeypatch.setattr(copy_detection, "_birth", lambda file: os.fstat(file).st_mtime_ns * made_up)
     path, copy = tmp_path / "node", tmp_path / "copy"
@@ -86,7 +86,7 @@ def test_a_disk_without_births(
 def test_a_user_who_does_not_own_the_files(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A group may write to them, as in Kubernetes; but their times are the owner's to set."""
+    """Detection works when the user may write the files but not set their times."""
 
     def refuse(*_: object, **__: object) -> None:
         raise PermissionError
@@ -99,7 +99,7 @@ def test_a_user_who_does_not_own_the_files(
 def test_a_disk_that_keeps_times_less_exactly(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What was noted before the disk was mounted again is more exact than what it says then."""
+    """The original is recognized when a remount reports coarser birth times."""
     with (directory / "hard.0").open("rb") as file:
         born = copy_detection._birth(file.fileno())
     for unit in (10_000_000, 2_000_000_000):
@@ -112,7 +112,7 @@ def test_a_disk_that_keeps_times_less_exactly(
 
 
 def test_a_directory_of_the_first_release(directory: Path) -> None:
-    """Its vote files say nothing but their inode, and more after the first start."""
+    """Vote files of the first release are checked by inode, and upgraded at the first start."""
     for name in ("hard.0", "hard.1"):
         with (directory / name).open("r+b") as file:
             file.seek(512)
@@ -124,7 +124,7 @@ def test_a_directory_of_the_first_release(directory: Path) -> None:
 
 
 def test_a_copy_says_so_before_it_passes_for_an_original(directory: Path, tmp_path: Path) -> None:
-    """Else a crash at its first start could make it forget what it is."""
+    """The copied flag is flushed before the new identity, so a crash cannot lose it."""
     copy = tmp_path / "copy"
     shutil.copytree(directory, copy)
     files = HardStateFiles(copy)

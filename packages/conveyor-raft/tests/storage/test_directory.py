@@ -1,4 +1,4 @@
-"""The lock of a data directory, and whom it names."""
+"""The lock of a data directory, and the holder that its error names."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from conveyor_raft.storage.directory import DirectoryLock
 
 @pytest.mark.processes
 def test_whoever_was_left_behind_is_not_taken_for_a_dead_process(tmp_path: Path) -> None:
-    """The process that took the lock has ended; a copy of its descriptor has not."""
+    """If the lock's owner has exited, the error points to an inherited descriptor."""
     ended = subprocess.run(
         [sys.executable, "-c", "import os; print(os.getpid())"],
         capture_output=True,

@@ -24,12 +24,11 @@ def reopen(directory: Path) -> HardRecord | None:
 
 
 def test_nothing_there_is_not_an_error(tmp_path: Path) -> None:
-    """A new directory has no record."""
     assert reopen(tmp_path) is None
 
 
 def test_the_last_stored_record_is_read_back(tmp_path: Path) -> None:
-    """Each store replaces the state, vote for nobody included."""
+    """Each store replaces the record, including a change to no vote."""
     files = HardStateFiles(tmp_path)
     files.settle(FIRST)
     assert reopen(tmp_path) == FIRST
@@ -41,7 +40,7 @@ def test_the_last_stored_record_is_read_back(tmp_path: Path) -> None:
 
 
 def spoiled(whole: bytes) -> list[bytes]:
-    """The first sector cut or garbled at some of its bytes."""
+    """Return variants whose first sector is truncated or corrupted."""
     garbled = []
     for position in range(0, 512, 31):
         copy = bytearray(whole)
@@ -52,7 +51,7 @@ def spoiled(whole: bytes) -> list[bytes]:
 
 @pytest.mark.parametrize("name", ["hard.0", "hard.1"])
 def test_damage_to_one_slot_loses_nothing(tmp_path: Path, name: str) -> None:
-    """Whatever was stored stands in both."""
+    """Both slots hold the record, so either can be lost."""
     files = HardStateFiles(tmp_path)
     files.settle(FIRST)
     record = replace(FIRST, term=2, voted_for=2, cluster_id=b"c" * 32, seal_index=9, seal_chain=7)
@@ -84,7 +83,7 @@ def test_a_torn_write_leaves_the_record_before_it(tmp_path: Path) -> None:
 
 
 def test_a_noted_seal_costs_no_vote(tmp_path: Path) -> None:
-    """It is written to one slot only; without it the record is as it was, save for the seal."""
+    """A seal is written to one slot only, and losing that slot keeps the vote."""
     files = HardStateFiles(tmp_path)
     files.settle(FIRST)
     voted = replace(FIRST, term=3, voted_for=1)
@@ -99,7 +98,7 @@ def test_a_noted_seal_costs_no_vote(tmp_path: Path) -> None:
 
 
 def test_settling_restores_both_slots(tmp_path: Path) -> None:
-    """After a start the twin that was lost is there again, and full of real bytes."""
+    """A start recreates a missing slot at its full size."""
     files = HardStateFiles(tmp_path)
     files.settle(replace(FIRST, term=4))
     files.close()
@@ -115,7 +114,7 @@ def test_settling_restores_both_slots(tmp_path: Path) -> None:
 
 
 def test_a_copy_of_the_directory_is_recognised(tmp_path: Path) -> None:
-    """A restored backup has other inodes; the record says so until it is trusted."""
+    """A copied directory is flagged as a copy, and the original is not."""
     original = tmp_path / "original"
     original.mkdir()
     files = HardStateFiles(original)
@@ -136,14 +135,14 @@ def test_two_unreadable_slots_are_refused_with_the_remedy(tmp_path: Path) -> Non
     files.close()
     for name in ("hard.0", "hard.1"):
         (tmp_path / name).write_bytes(b"\0" * 4096)
-    assert reopen(tmp_path) is None  # without a log: a crash while the directory was made
+    assert reopen(tmp_path) is None  # No log yet: a crash during creation.
     (tmp_path / "raft.db").write_bytes(b"")
     with pytest.raises(Corrupt, match="add it under a new ID"):
         reopen(tmp_path)
 
 
 def test_a_record_of_another_release_is_told_from_damage(tmp_path: Path) -> None:
-    """Its digest holds, and its magic is not ours."""
+    """A valid digest with an unknown magic number raises WrongIdentity, not Corrupt."""
     files = HardStateFiles(tmp_path)
     files.settle(FIRST)
     files.close()

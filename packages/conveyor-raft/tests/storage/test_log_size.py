@@ -1,4 +1,4 @@
-"""The file of the log takes no more room than the log needs."""
+"""The log file shrinks when its space is no longer needed."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ async def grown(path: Path, frame: MakeFrame) -> SQLiteLogStorage:
 
 
 async def cut(storage: SQLiteLogStorage) -> int:
-    """Forget the large values; return the size of the file when the node is idle."""
+    """Compact the large values away, and return the file size after idle maintenance."""
     while await storage.compact(LogIndex(50)):
         pass
     await storage.maintain(idle=True)
@@ -45,7 +45,7 @@ async def cut(storage: SQLiteLogStorage) -> int:
 async def test_a_log_shrinks_when_large_values_are_gone(
     tmp_path: Path, frame: MakeFrame, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """While the node runs, and not below what it is likely to need again."""
+    """A running node shrinks its log file, but only beyond `FREE_PAGES_MAX`."""
     storage = await grown(tmp_path, frame)
     assert await cut(storage) > 5_000_000
     monkeypatch.setattr(log_database, "FREE_PAGES_MAX", 100)
@@ -59,7 +59,7 @@ async def test_a_log_shrinks_when_large_values_are_gone(
 async def test_a_log_of_the_first_release_shrinks_as_well(
     tmp_path: Path, frame: MakeFrame, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its file is written anew at the first start."""
+    """A log file of the first release is rewritten at the first start, so it can shrink."""
     await (await grown(tmp_path, frame)).close()
     with sqlite3.connect(tmp_path / "raft.db", isolation_level=None) as file:
         file.execute("PRAGMA auto_vacuum = NONE")

@@ -34,7 +34,7 @@ NEEDS_SPACE = Create | MakeDirectory | WriteBytes
 
 
 class Disk:
-    """Decides what is refused: everything that needs space, or flushes of files so named."""
+    """Injects errors into operations that need space, or into flushes of matching files."""
 
     def __init__(self, reason: int = errno.ENOSPC) -> None:
         self.reason = reason
@@ -44,7 +44,7 @@ class Disk:
         self.flush_reason = errno.EIO
 
     def __call__(self, number: int, operation: Operation) -> None:
-        """See an operation before it is done."""
+        """Raise the configured error before an operation runs."""
         assert not isinstance(operation, Mark)
         if isinstance(operation, Remove) and operation.path.endswith(RESERVE):
             self.full = False
@@ -63,7 +63,7 @@ def vote(term: int) -> HardState:
 async def test_a_full_disk_refuses_keeps_reading_and_heals(
     tmp_path: Path, frame: MakeFrame, membership: Membership, reason: int
 ) -> None:
-    """The same writes succeed when there is room again; what was there before never went."""
+    """A full disk fails writes but not reads, and the writes succeed once space is free."""
     disk = Disk(reason)
     storage = SQLiteLogStorage(tmp_path / "data")
     meta = SnapshotMeta(LogIndex(2), Term(1), 1, membership)
@@ -93,7 +93,7 @@ async def test_a_full_disk_refuses_keeps_reading_and_heals(
 
 
 async def test_a_start_on_a_full_disk_works(tmp_path: Path, frame: MakeFrame) -> None:
-    """Nothing new is needed to read what is there; the vote files are written in place."""
+    """A node starts on a full disk, because its vote files are written in place."""
     disk = Disk()
     with recording(tmp_path, disk):
         storage = SQLiteLogStorage(tmp_path / "data")
@@ -116,10 +116,10 @@ async def test_a_start_on_a_full_disk_works(tmp_path: Path, frame: MakeFrame) ->
 async def test_a_start_on_a_full_disk_that_copies_on_write(
     tmp_path: Path, frame: MakeFrame, reason: int
 ) -> None:
-    """Not even the vote files can be written in place there; room was kept for that."""
+    """On a full copy-on-write disk, a reserve file provides the space to start."""
     disk = Disk(reason)
     with recording(tmp_path, disk):
-        for _ in range(3):  # The room is taken again when there is some.
+        for _ in range(3):  # Each start recreates the reserve.
             storage = SQLiteLogStorage(tmp_path / "data")
             assert not (await storage.open(1)).suspicion
             await storage.close()
@@ -136,7 +136,7 @@ async def test_a_start_on_a_full_disk_that_copies_on_write(
 
 
 async def test_a_flush_that_finds_no_room_says_so(tmp_path: Path, frame: MakeFrame) -> None:
-    """Network disks refuse no earlier. It is final as well, but nothing needs repair."""
+    """A flush that fails for lack of space is fatal, and the error says to free space."""
     disk = Disk()
     storage = SQLiteLogStorage(tmp_path / "data")
     with recording(tmp_path, disk):
@@ -150,7 +150,7 @@ async def test_a_flush_that_finds_no_room_says_so(tmp_path: Path, frame: MakeFra
 
 @pytest.mark.parametrize("name", ["-wal", "hard."])
 async def test_a_failed_flush_is_final(tmp_path: Path, frame: MakeFrame, name: str) -> None:
-    """Nothing is accepted afterwards, although the disk would; a new start finds all of before."""
+    """After a failed flush all writes fail, and a restart finds the earlier data."""
     disk = Disk()
     storage = SQLiteLogStorage(tmp_path / "data")
     with recording(tmp_path, disk):
@@ -174,14 +174,13 @@ async def test_a_failed_flush_is_final(tmp_path: Path, frame: MakeFrame, name: s
 async def test_a_directory_that_may_not_be_written_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Before anything in it is touched."""
     monkeypatch.setattr("os.access", lambda *_: False)
     with pytest.raises(Failed, match="not a directory that this process may write"):
         await SQLiteLogStorage(tmp_path / "data").open(1)
 
 
 async def test_an_unreadable_disk_is_no_damage(tmp_path: Path, frame: MakeFrame) -> None:
-    """What the disk refuses now it may give later: nothing is decided, nothing is set aside."""
+    """An I/O error at startup is not treated as damage, and no database is set aside."""
     disk = Disk()
     with recording(tmp_path, disk):
         storage = SQLiteLogStorage(tmp_path / "data")

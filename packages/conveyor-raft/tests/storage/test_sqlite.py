@@ -1,4 +1,4 @@
-"""What only a disk can do: fill up, lie, lose the end of the log, rot, and be used by two."""
+"""SQLite storage under disk faults: corruption, truncation and concurrent use."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def change(directory: Path, statement: str, *values: object) -> None:
 
 
 async def test_the_promised_pragmas_are_in_force(tmp_path: Path, frame: MakeFrame) -> None:
-    """A commit is flushed, nobody else gets in, and no commit runs a checkpoint."""
+    """Commits are synchronous, the lock is exclusive, and automatic checkpoints are off."""
     storage = SQLiteLogStorage(tmp_path)
     await storage.open(1)
     rows = await storage._database.fetch("PRAGMA synchronous", ())
@@ -96,7 +96,7 @@ async def test_a_weaker_database_is_refused(
 
 
 async def test_a_database_open_elsewhere_is_named(tmp_path: Path) -> None:
-    """A program without our lock file holds the database: say so instead of calling it corrupt."""
+    """A database that another program has locked raises Locked, not Corrupt."""
     await filled(tmp_path, lambda index: None, 0)  # type: ignore[arg-type,return-value]
     other = sqlite3.connect(tmp_path / "raft.db", isolation_level=None)
     other.execute("PRAGMA locking_mode=EXCLUSIVE")
@@ -123,14 +123,12 @@ async def test_a_row_from_elsewhere_is_noticed(tmp_path: Path, frame: MakeFrame)
 
 
 async def test_a_missing_row_is_noticed(tmp_path: Path, frame: MakeFrame) -> None:
-    """A hole in the middle."""
     await filled(tmp_path, frame)
     change(tmp_path, "DELETE FROM log WHERE first = 3")
     assert "does not follow" in await suspicion(tmp_path, left=2)
 
 
 async def test_a_log_without_its_beginning_is_noticed(tmp_path: Path, frame: MakeFrame) -> None:
-    """Nothing covers what is missing."""
     await filled(tmp_path, frame)
     change(tmp_path, "DELETE FROM log WHERE first < 3")
     assert "do not continue the snapshot at index 0" in await suspicion(tmp_path, left=0)
@@ -145,7 +143,7 @@ async def test_a_lost_end_is_noticed(tmp_path: Path, frame: MakeFrame) -> None:
 
 
 async def test_a_damaged_write_ahead_log_is_noticed(tmp_path: Path, frame: MakeFrame) -> None:
-    """SQLite drops everything behind a damaged WAL frame without a word; the seal speaks."""
+    """The seal detects entries that SQLite silently drops after a damaged WAL frame."""
     storage = SQLiteLogStorage(tmp_path / "live")
     await storage.open(1)
     for index in range(1, 21):
@@ -169,7 +167,7 @@ async def test_a_damaged_write_ahead_log_is_noticed(tmp_path: Path, frame: MakeF
 async def test_a_kill_at_any_moment_leaves_what_was_acknowledged(
     tmp_path: Path, frame: MakeFrame
 ) -> None:
-    """A copy of the live directory is what a killed process leaves behind."""
+    """A copy of the live directory, as a kill would leave it, has every acknowledged entry."""
     storage = SQLiteLogStorage(tmp_path / "live")
     await storage.open(1)
     for index in range(1, 6):
@@ -187,10 +185,10 @@ async def test_a_kill_at_any_moment_leaves_what_was_acknowledged(
 async def test_a_write_behind_a_checkpoint_is_flushed_when_it_returns(
     tmp_path: Path, frame: MakeFrame, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """SQLite commits nothing while a checkpoint is an unfinished statement, and does not say so."""
+    """A write after a checkpoint is committed, which an unfinished statement would prevent."""
     await filled(tmp_path, frame)
     storage = SQLiteLogStorage(tmp_path)
-    await storage.open(1)  # which ends with a checkpoint that empties the write-ahead log
+    await storage.open(1)  # Opening ends with a checkpoint that empties the WAL.
     sizes = []
     monkeypatch.setattr(
         HardStateFiles,
@@ -204,7 +202,7 @@ async def test_a_write_behind_a_checkpoint_is_flushed_when_it_returns(
 
 
 async def test_missing_vote_files_are_refused(tmp_path: Path, frame: MakeFrame) -> None:
-    """A log without its vote could vote twice."""
+    """A log without its vote files is rejected, because the node could vote twice."""
     await filled(tmp_path, frame)
     (tmp_path / "hard.0").unlink()
     (tmp_path / "hard.1").unlink()
@@ -212,7 +210,7 @@ async def test_missing_vote_files_are_refused(tmp_path: Path, frame: MakeFrame) 
 
 
 async def test_a_missing_log_is_a_loss(tmp_path: Path, frame: MakeFrame) -> None:
-    """The vote is known, so the node may go on, suspect, with an empty log."""
+    """With its vote intact, a node that lost its log starts empty and suspect."""
     await filled(tmp_path, frame)
     (tmp_path / "raft.db").unlink()
     assert "is gone" in await suspicion(tmp_path, left=0)
@@ -222,7 +220,7 @@ async def test_a_missing_log_is_a_loss(tmp_path: Path, frame: MakeFrame) -> None
 async def test_an_unusable_database_is_set_aside(
     tmp_path: Path, frame: MakeFrame, damage: str
 ) -> None:
-    """The log goes on in a database of a new name; the old one stays until the node is trusted."""
+    """The log moves to a new database, and the old one is kept until the node is trusted."""
     await filled(tmp_path, frame)
     path = tmp_path / "raft.db"
     size = path.stat().st_size
@@ -257,7 +255,7 @@ async def test_an_unusable_database_is_set_aside(
 async def test_a_damaged_page_that_holds_no_entry_costs_nothing(
     tmp_path: Path, frame: MakeFrame
 ) -> None:
-    """Everything is proven, so it moves to a sound database, and nobody need be suspected."""
+    """If all entries verify, they move to a new database and the node is not suspect."""
     storage = SQLiteLogStorage(tmp_path)
     await storage.open(1)
     for index in range(1, 40):
@@ -282,7 +280,7 @@ async def test_a_damaged_page_that_holds_no_entry_costs_nothing(
 
 
 async def test_a_restored_backup_is_suspect(tmp_path: Path, frame: MakeFrame) -> None:
-    """A copy of the directory may lack what the original promised later."""
+    """A copied directory is suspect, because it may lack later votes and entries."""
     await filled(tmp_path / "original", frame)
     shutil.copytree(tmp_path / "original", tmp_path / "backup")
     storage = SQLiteLogStorage(tmp_path / "backup")
@@ -297,7 +295,7 @@ async def test_a_restored_backup_is_suspect(tmp_path: Path, frame: MakeFrame) ->
 
 
 async def test_a_restored_database_is_suspect(tmp_path: Path, frame: MakeFrame) -> None:
-    """An older database under today's vote: below the seal, or another log at the seal."""
+    """An older database under current vote files does not match the seal."""
     await filled(tmp_path, frame, 8)
     old = (tmp_path / "raft.db").read_bytes()
     storage = SQLiteLogStorage(tmp_path)
@@ -310,7 +308,7 @@ async def test_a_restored_database_is_suspect(tmp_path: Path, frame: MakeFrame) 
 
 
 async def test_another_nodes_database_is_refused(tmp_path: Path, frame: MakeFrame) -> None:
-    """A whole database that belongs to other vote files is a mistake, not damage."""
+    """An intact database of another node raises WrongIdentity."""
     await filled(tmp_path / "a", frame)
     await filled(tmp_path / "b", frame)
     shutil.copy(tmp_path / "b" / "raft.db", tmp_path / "a" / "raft.db")
@@ -321,7 +319,7 @@ async def test_another_nodes_database_is_refused(tmp_path: Path, frame: MakeFram
 async def test_a_damaged_snapshot_loses_the_state(
     tmp_path: Path, frame: MakeFrame, membership: Membership
 ) -> None:
-    """Without its snapshot the rest of the log stands on nothing; both go, and the node knows."""
+    """A damaged snapshot is discarded with the log after it, and the node is suspect."""
     storage = SQLiteLogStorage(tmp_path)
     await storage.open(1)
     await storage.write(Write(1, HardState(Term(1), NodeId(1)), None, None, ()))
@@ -341,7 +339,7 @@ async def test_a_damaged_snapshot_loses_the_state(
 
 
 async def test_a_damaged_snapshot_is_refused(tmp_path: Path, membership: Membership) -> None:
-    """Its digest is checked on every load, and the file stays for whoever looks into it."""
+    """A snapshot's digest is checked on every load, and a damaged file is kept."""
     storage = SQLiteLogStorage(tmp_path)
     await storage.open(1)
     meta = SnapshotMeta(LogIndex(3), Term(1), 7, membership)
@@ -359,7 +357,7 @@ async def test_a_damaged_snapshot_is_refused(tmp_path: Path, membership: Members
 async def test_a_damaged_snapshot_makes_room_for_a_good_one(
     tmp_path: Path, membership: Membership
 ) -> None:
-    """The leader sends it again, under the same name."""
+    """A damaged snapshot can be replaced by a good one of the same name."""
     storage = SQLiteLogStorage(tmp_path)
     await storage.open(1)
     meta = SnapshotMeta(LogIndex(3), Term(1), 7, membership)
@@ -375,7 +373,7 @@ async def test_a_damaged_snapshot_makes_room_for_a_good_one(
 async def test_what_a_crash_left_half_written_is_swept(
     tmp_path: Path, membership: Membership
 ) -> None:
-    """Half a snapshot of its own and half of one that arrived, at the next start."""
+    """Partial local and received snapshots are deleted at the next start."""
     storage = SQLiteLogStorage(tmp_path)
     await storage.open(1)
     storage.snapshots.spool().append(b"half of it")
@@ -389,26 +387,25 @@ async def test_what_a_crash_left_half_written_is_swept(
 
 
 async def test_the_first_failure_is_final(tmp_path: Path, frame: MakeFrame) -> None:
-    """After a refused write nothing is accepted any more, even if the disk would."""
+    """After one failed write, all later writes fail."""
     storage = SQLiteLogStorage(tmp_path)
     await storage.open(1)
     await storage.write(Write(1, None, None, None, (frame(1),)))
     with pytest.raises(Failed, match="cannot write to"):
-        await storage.write(Write(2, None, None, None, (frame(1),)))  # the key exists
+        await storage.write(Write(2, None, None, None, (frame(1),)))  # The key exists.
     with pytest.raises(Failed):
         await storage.write(Write(3, None, None, None, (frame(2),)))
     await storage.close()
 
 
 async def test_an_unwritable_directory_is_refused(tmp_path: Path) -> None:
-    """A file in the place of the directory."""
+    """A file at the directory's path is rejected."""
     (tmp_path / "data").write_text("")
     with pytest.raises(Failed, match="not a directory"):
         await SQLiteLogStorage(tmp_path / "data").open(1)
 
 
 async def test_new_directories_are_for_the_owner_alone(tmp_path: Path) -> None:
-    """Nobody else reads the log."""
     storage = SQLiteLogStorage(tmp_path / "a" / "b")
     await storage.open(1)
     assert (tmp_path / "a" / "b").stat().st_mode & 0o077 == 0
@@ -416,7 +413,7 @@ async def test_new_directories_are_for_the_owner_alone(tmp_path: Path) -> None:
 
 
 async def test_the_names_of_the_specification(tmp_path: Path, frame: MakeFrame) -> None:
-    """`get`, `get_range` and `last_index` look into the log."""
+    """`get`, `get_range` and `last_index` read the log."""
     storage = SQLiteLogStorage(tmp_path)
     await storage.open(1)
     assert storage.last_index() == 0
@@ -431,7 +428,7 @@ async def test_the_names_of_the_specification(tmp_path: Path, frame: MakeFrame) 
 async def test_a_vote_that_cannot_be_written_is_final(
     tmp_path: Path, frame: MakeFrame, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nobody may hear of it, and nothing is accepted afterwards."""
+    """A failed vote write is not persisted, and all later writes fail."""
     storage = SQLiteLogStorage(tmp_path)
     await storage.open(1)
 
@@ -451,7 +448,7 @@ async def test_a_vote_that_cannot_be_written_is_final(
 
 
 async def test_the_write_ahead_log_is_emptied_when_idle(tmp_path: Path, frame: MakeFrame) -> None:
-    """No commit pays for it; afterwards new commits reuse the file."""
+    """The WAL is checkpointed when the node is idle, and later commits reuse the file."""
     storage = SQLiteLogStorage(tmp_path)
     await storage.open(1)
     wal = tmp_path / "raft.db-wal"
@@ -471,7 +468,7 @@ async def test_the_write_ahead_log_is_emptied_when_idle(tmp_path: Path, frame: M
 async def test_an_interrupted_write_is_whole_or_absent(
     tmp_path: Path, frame: MakeFrame, after: int
 ) -> None:
-    """The caller gives up at some await; nothing follows, and the next start finds a good log."""
+    """A write that is cancelled at any await leaves a consistent log for the next start."""
     storage = SQLiteLogStorage(tmp_path)
     await storage.open(1)
     await storage.write(Write(1, HardState(Term(1), None), None, None, (frame(1, 4),)))
