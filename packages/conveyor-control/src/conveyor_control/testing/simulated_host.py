@@ -1,8 +1,8 @@
-"""`SimulatedHost`: one process of a simulation, which can die, freeze, and reach a store slowly.
+"""`SimulatedHost`: a simulated process that can crash, freeze and use a slow store.
 
-A process that dies takes no further step outside: its calls never end, and what it writes while its
-tasks are cancelled goes nowhere. A frozen one goes on where it was when it thaws, as after SIGSTOP:
-it does not know that time has passed.
+A dead process has no further external effects: its calls never return, and writes made while its
+tasks are cancelled are discarded. A frozen process resumes without noticing that time has passed,
+as after SIGSTOP.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 
 class SimulatedHost:
-    """A process; it is also the `ControlStore` through which that process reaches the real one."""
+    """A simulated process, and the `ControlStore` through which it reaches the store."""
 
     def __init__(
         self,
@@ -31,10 +31,10 @@ class SimulatedHost:
         failures: float = 0.0,
         late: float = 0.0,
     ) -> None:
-        """Reach `store` with random delays of some `delay` seconds.
+        """Access `store` with random delays on the order of `delay` seconds.
 
-        So many of the calls fail (`failures`, from 0 to 1), half of them after they took effect; or
-        before it, if writes may take effect up to `late` seconds after they have failed.
+        `failures` is the fraction of calls that fail, half of them after taking effect. If `late`
+        is set, a write may take effect up to that many seconds after it failed.
         """
         self._store = store
         self._chance = chance
@@ -47,7 +47,7 @@ class SimulatedHost:
         self._tasks: set[asyncio.Task[Any]] = set()
 
     def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Run something in this process; in a dead one it is cancelled before it begins."""
+        """Start a task in this process. In a dead process it is cancelled immediately."""
         task = asyncio.get_running_loop().create_task(work)
         if self.dead:
             task.cancel()
@@ -56,18 +56,18 @@ class SimulatedHost:
         return task
 
     def kill(self) -> None:
-        """End the process as kill -9 does."""
+        """Kill the process, like `kill -9`."""
         self.dead = True
         self._running.clear()
         for task in self._tasks:
             task.cancel()
 
     def freeze(self) -> None:
-        """Stop the process where it is."""
+        """Suspend the process."""
         self._running.clear()
 
     def thaw(self) -> None:
-        """Let it go on."""
+        """Resume the process."""
         if not self.dead:
             self._running.set()
 
@@ -77,7 +77,7 @@ class SimulatedHost:
         return self._running.is_set()
 
     async def step(self) -> None:
-        """Take the time that a step outside takes: for links between simulated hosts, too."""
+        """Wait for the simulated duration of one external call."""
         await self._running.wait()
         await asyncio.sleep(self.delay * self._chance.expovariate(1.0))
         await self._running.wait()
@@ -85,7 +85,7 @@ class SimulatedHost:
     # ------------------------------------------------------------------ as a store
 
     async def create(self, key: str, body: bytes) -> bool:
-        """Write an object, unless there is one; perhaps later than the caller believes."""
+        """Create an object unless it exists. The write may take effect after a failure."""
         await self.step()
         unlucky = self._chance.random()
         if unlucky < self.failures / 2:
@@ -124,7 +124,7 @@ class SimulatedHost:
         return self._store.watch(prefix)
 
     async def _create_late(self, key: str, body: bytes) -> None:
-        """Nobody can stop a write that is on its way, not even the death of who has sent it."""
+        """Complete a write in flight, even if its sender has died."""
         await asyncio.sleep(self.late * self._chance.random())
         await self._store.create(key, body)
 
@@ -135,7 +135,7 @@ class SimulatedHost:
 
 
 async def settle(tasks: Iterable[asyncio.Task[Any]]) -> None:
-    """Wait for all; raise what one of them has raised, unless its process was killed."""
+    """Wait for all tasks and raise any error, except those of killed processes."""
     for outcome in await asyncio.gather(*tasks, return_exceptions=True):
         if isinstance(outcome, Exception):
             raise outcome

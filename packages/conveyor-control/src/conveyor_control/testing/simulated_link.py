@@ -1,4 +1,4 @@
-"""`SimulatedLink`: how barriers are called for between simulated processes: late, or in vain."""
+"""`SimulatedLink`: barrier RPCs between simulated processes, with delay and loss."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 class Callee(NamedTuple):
-    """Who is called: the process, and what answers in it."""
+    """The target of a call: its process and its handler."""
 
     host: SimulatedHost
     listener: BarrierListener
@@ -33,9 +33,9 @@ class SimulatedLink:
         find: Callable[[NodeId], Callee],
         is_lost: Callable[[NodeId, NodeId], bool],
     ) -> None:
-        """Call as `node`; `is_lost(sender, receiver)` says of each message whether it is.
+        """Make calls as `node`. `is_lost(sender, receiver)` decides each message's fate.
 
-        A lost question comes up to ten seconds late, when its sender has given up.
+        A lost request still arrives up to ten seconds late, after its sender has timed out.
         """
         self._chance = chance
         self._caller = caller
@@ -44,11 +44,11 @@ class SimulatedLink:
         self._is_lost = is_lost
 
     async def prepare(self, to: NodeId, said: BarrierAnnouncement, seconds: float) -> BarrierAck:
-        """Say Prepare, and return the other node's answer."""
+        """Send Prepare and return the response."""
         return await self._call(to, seconds, lambda other: other.answer_prepare(self._node, said))
 
     async def announce(self, to: NodeId, said: BarrierAnnouncement, seconds: float) -> None:
-        """Say any other phase."""
+        """Announce any other phase."""
         await self._call(to, seconds, lambda other: other.hear(self._node, said))
 
     async def _call(
@@ -56,7 +56,7 @@ class SimulatedLink:
     ) -> T:
         await self._caller.step()
         callee = self._find(to)
-        # The message is the receiver's: its sender cannot call it back.
+        # The receiver owns the delivery, so the sender cannot cancel it.
         message = callee.host.spawn(self._deliver(to, callee, call))
         message.add_done_callback(lambda done: done.cancelled() or done.exception())
         await asyncio.wait([message], timeout=seconds)

@@ -1,7 +1,7 @@
-"""`SimulatedNetwork`: packets that come late, twice, in another order, or not at all.
+"""`SimulatedNetwork`: a network that delays, duplicates, reorders and drops packets.
 
-It takes the place of UDP under gossip. Whole machines can be cut off, in one direction if need be,
-and names can be moved to other addresses.
+It replaces UDP for gossip. Hosts can be partitioned in one or both directions, and names can be
+moved to other addresses.
 """
 
 from __future__ import annotations
@@ -15,15 +15,15 @@ from conveyor_control.gossip.network import Address, Receiver
 
 
 class SimulatedNetwork:
-    """A network between hosts with names of their own, in simulated time."""
+    """A network of named hosts in simulated time."""
 
     def __init__(self, chance: random.Random, *, delay: float = 0.01, losses: float = 0.0) -> None:
-        """Deliver packets after some `delay` seconds; so many get lost, and as many come twice."""
+        """Configure the packet delay in seconds and the rate of loss and duplication."""
         self._chance = chance
         self.delay = delay
         self.losses = losses
         self.names: dict[str, Address] = {}
-        """Names that can be looked up; any other host is its own address."""
+        """The names that can be resolved. Any other host is its own address."""
         self.largest_packet = 0
         self.packets = 0
         self.bytes = 0
@@ -31,16 +31,16 @@ class SimulatedNetwork:
         self._blocked: set[tuple[str, str]] = set()
 
     def block(self, senders: Iterable[str], receivers: Iterable[str]) -> None:
-        """Let nothing through from some hosts to others; the way back stays as it is."""
+        """Block traffic from some hosts to others, in that direction only."""
         targets = list(receivers)
         self._blocked.update((sender, target) for sender in senders for target in targets)
 
     def heal(self) -> None:
-        """Let everything through again."""
+        """Remove all blocks."""
         self._blocked.clear()
 
     def is_blocked(self, sender: str, receiver: str) -> bool:
-        """Whether nothing gets from one host to another."""
+        """Return whether traffic from one host to another is blocked."""
         return (sender, receiver) in self._blocked
 
     async def open(self, listen: str, receive: Receiver, *, loopback_only: bool) -> SimulatedPort:
@@ -53,7 +53,7 @@ class SimulatedNetwork:
         return SimulatedPort(self, address, lambda: self._receivers.pop(address, None))
 
     def carry(self, packet: bytes, sender: Address, to: Address) -> None:
-        """Take a packet on its way."""
+        """Schedule the delivery of a packet."""
         self.packets += 1
         self.bytes += len(packet)
         self.largest_packet = max(self.largest_packet, len(packet))
@@ -90,10 +90,10 @@ class SimulatedPort:
         return None if name in self._network.names else (host, int(port))
 
     async def look_up(self, name: str) -> list[Address]:
-        """Return where a name is now."""
+        """Resolve a name to its current address."""
         await asyncio.sleep(self._network.delay)
         return [self._network.names[name]]
 
     def close(self) -> None:
-        """Stop to listen."""
+        """Stop listening."""
         self._closed()

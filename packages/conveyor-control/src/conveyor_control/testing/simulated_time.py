@@ -1,8 +1,8 @@
-"""An event loop whose time jumps: hours of a cluster's life in seconds, the same for each seed.
+"""A deterministic event loop that simulates hours of run time in seconds.
 
-What for: the code that runs in production runs here, unchanged, with stores and links that take
-random time. When nobody has anything to do, the time moves to the next timer at once; nothing
-depends on the machine, so a seed that finds a mistake finds it again.
+Production code runs on it unchanged, with stores and links that have random delays. When all tasks
+are idle, time jumps to the next timer. Nothing depends on the machine, so a seed always reproduces
+its failure.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ T = TypeVar("T")
 
 
 class Standstill(Exception):  # noqa: N818 - what has happened
-    """Everybody waits, and no timer is left that could wake anyone."""
+    """Deadlock: all tasks are waiting and no timer is pending."""
 
 
 class _JumpingSelector(selectors.DefaultSelector):
-    """Never waits: the time is moved instead."""
+    """A selector that advances time instead of blocking."""
 
     jump: Callable[[float], None]
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        """Return what is ready, or let `timeout` seconds pass."""
+        """Return the ready events, or advance time by `timeout` seconds."""
         ready = super().select(0)
         if ready or timeout == 0:
             return ready
@@ -37,7 +37,7 @@ class _JumpingSelector(selectors.DefaultSelector):
 
 
 class SimulatedLoop(asyncio.SelectorEventLoop):
-    """An event loop with a time of its own, which begins at 1,000 s."""
+    """An event loop with simulated time, which starts at 1,000 s."""
 
     def __init__(self) -> None:
         selector = _JumpingSelector()
@@ -56,11 +56,11 @@ class SimulatedLoop(asyncio.SelectorEventLoop):
 def run_simulated(
     main: Callable[[random.Random], Coroutine[Any, Any, T]], seed: int, *, hours: float = 24.0
 ) -> T:
-    """Run `main(chance)` in simulated time; `chance` is seeded, and the only source of chance.
+    """Run `main(chance)` in simulated time. `chance` is the only random source.
 
     Raises:
-        Standstill: nobody can go on.
-        TimeoutError: it has not ended after so many simulated hours.
+        Standstill: No task can make progress.
+        TimeoutError: The run exceeded its limit of simulated hours.
     """
     loop = SimulatedLoop()
     try:
@@ -75,7 +75,7 @@ def run_simulated(
 
 
 class LoopClock:
-    """The `Clock` of one simulated machine: its wall clock may be wrong by `skew_ms`."""
+    """The `Clock` of a simulated machine, whose wall clock is offset by `skew_ms`."""
 
     def __init__(self, *, skew_ms: int = 0) -> None:
         self.skew_ms = skew_ms
@@ -85,5 +85,5 @@ class LoopClock:
         return asyncio.get_running_loop().time()
 
     def wall_ms(self) -> int:
-        """Return what this machine believes."""
+        """Return this machine's wall-clock time."""
         return int(self.elapsed() * 1_000) + self.skew_ms

@@ -1,9 +1,8 @@
-"""A disk that forgets what was not flushed.
+"""A simulated disk that loses unflushed writes.
 
-Writes are handed over in order and become durable one after the other, each whole (as a SQLite
-transaction does); a crash keeps a prefix of those on their way. Beside the frames, which a restart
-needs, the disk keeps the bare term of every entry: the invariants compare the core's claims with
-this account, never with the core's own.
+Writes become durable in order and atomically, like SQLite transactions. A crash keeps a prefix of
+the pending writes. The disk also tracks the term of every entry, so that the invariants can check
+the core against independent data.
 """
 
 from __future__ import annotations
@@ -40,11 +39,11 @@ class SimulatedDisk:
     )
 
     def __init__(self, loaded: LoadedState) -> None:
-        """Begin with what a new member writes before it starts."""
+        """Start with the state that a new member writes."""
         self.hard_state = loaded.hard_state
         self.snapshot: StoredSnapshot | None = None
         self.frames = list(loaded.frames)
-        self.pending: deque[tuple[Write, Any]] = deque()  # with the state of its snapshot, if any
+        self.pending: deque[tuple[Write, Any]] = deque()  # With any snapshot state.
         self.completed = 0
         self.suspect = False
         self._first = 1
@@ -58,13 +57,13 @@ class SimulatedDisk:
         return self._first + len(self._terms) - 1
 
     def has(self, index: int, term: Term) -> bool:
-        """Whether the entry is durable here, by itself or in the snapshot."""
+        """Return whether the entry is durable in the log or the snapshot."""
         if self._first <= index <= self.last_index:
             return self._terms[index - self._first] == term
         return self.snapshot is not None and index <= self.snapshot.meta.index
 
     def submit(self, write: Write, state: Any) -> None:
-        """Take a write; `state` belongs to its snapshot."""
+        """Queue a write. `state` is the content of its snapshot."""
         self.pending.append((write, state))
 
     def complete(self) -> int:
@@ -87,21 +86,21 @@ class SimulatedDisk:
         return write.write_id
 
     def crash(self, kept: int) -> None:
-        """Lose power: `kept` of the writes on their way still reached the disk."""
+        """Cut the power. `kept` pending writes still reach the disk."""
         for _ in range(min(kept, len(self.pending))):
             self.complete()
         self.pending.clear()
         self.completed = 0
 
     def lose_tail(self, index: int, *, vote: bool) -> None:
-        """Forget durable entries from the index on, and the vote, as a bit flip in a WAL may do."""
+        """Lose the vote and the entries from the index onward, as after WAL corruption."""
         self._truncate_from(LogIndex(index))
         if vote:
             self.hard_state = HardState(self.hard_state.term, None)
         self.suspect = True
 
     def lose_snapshot(self, *, vote: bool) -> None:
-        """Forget the snapshot, and the log too if it does not begin with the first entry."""
+        """Lose the snapshot, and also the log unless it starts at the first entry."""
         self.snapshot = None
         if self._first > 1:
             self.frames, self._terms, self._first = [], [], 1
@@ -115,7 +114,7 @@ class SimulatedDisk:
             self.snapshot = snapshot
 
     def compact(self, through: LogIndex) -> None:
-        """Free what ends at or below the index, frame by frame."""
+        """Delete the frames that end at or before the index."""
         drop = 0
         while drop < len(self.frames) and self.frames[drop].last_index <= through:
             drop += 1

@@ -1,16 +1,14 @@
-"""What must hold of elections beyond "at most one leader for each term": nobody is disturbed.
+"""Election invariants that protect a working leader from disruption.
 
-Rules checked:
+* No disruption: a node that heard from its leader within the minimum election timeout does not
+adopt a candidate's term, except in a transfer.
+* A pre-vote does not change the receiver's term, vote, role or election timer.
+* A campaign starts only after a majority of pre-votes.
+* Only a transfer overrides leader stickiness ("loyalty"), and only for the next term.
+* A suspect node neither votes nor campaigns.
+* A node grants no more pre-votes than it received requests while it had no leader.
 
-* no disruption: a node that has heard its leader within the shortest election timeout does not
-  enter the term of a candidate whom the leader has not asked;
-* asking changes nothing: a pre-vote leaves term, vote, role and patience of the asked node alone;
-* nobody enters a term unasked: a campaign follows answers of a majority that would vote for it;
-* only the leader's wish overrides loyalty, in the one term that follows its own;
-* a suspect node neither votes nor campaigns: who may have lost what it promised promises nothing;
-* loyalty: a node gives no more such answers than it got questions while it heard no leader.
-
-Like all rules of the simulator they keep their own account and do not ask the cores who is right.
+These checks keep their own records instead of trusting the cores.
 """
 
 from __future__ import annotations
@@ -38,7 +36,7 @@ _QUESTIONS = frozenset((PreVote, RequestVote))
 
 
 class Heard(NamedTuple):
-    """When a node heard a leader last, by its own clock, in which of its lives."""
+    """When a node last heard from a leader, by its own clock, and in which run of it."""
 
     life: int
     leader: int
@@ -46,17 +44,17 @@ class Heard(NamedTuple):
 
 
 class ElectionRules:
-    """The account of the elections of one run."""
+    """Checks the elections of one run."""
 
     def __init__(self) -> None:
-        """Begin with nobody heard."""
+        """Start with no recorded contact."""
         self._heard: dict[int, Heard] = {}
         self._willing: dict[tuple[int, int], set[int]] = {}
         self._called: set[tuple[int, int]] = set()
         self._may_answer: Counter[tuple[int, int, int, int]] = Counter()
 
     def before_step(self, node: SimulatedNode, message: Message, local_ms: int) -> Any:
-        """Note what a message finds; the result is for `after_step`."""
+        """Capture a node's state before a message, for `after_step`."""
         body, core = message.body, node.core
         if body.__class__ not in _QUESTIONS:
             return None
@@ -69,7 +67,7 @@ class ElectionRules:
         return None
 
     def after_step(self, node: SimulatedNode, message: Message, local_ms: int, before: Any) -> None:
-        """Check what a message has done."""
+        """Check the effect of a message."""
         body, core = message.body, node.core
         if body.__class__ in _OF_LEADERS:
             if core.term == message.term and core.leader_id == message.sender:
@@ -89,7 +87,7 @@ class ElectionRules:
             )
 
     def on_release(self, node: SimulatedNode, message: Message) -> None:
-        """Check questions and answers when they leave."""
+        """Check vote requests and responses when they are sent."""
         body = message.body
         if node.disk.suspect and (body.__class__ in _QUESTIONS or getattr(body, "granted", False)):
             raise Violated(

@@ -1,8 +1,7 @@
-"""What is done to a world: crashes, pauses, partitions, failing disks, false hints, changes of
-the membership and lost disks (`operators`).
+"""Injects crashes, pauses, partitions, disk failures and false connection hints.
 
-Each fault comes again after a time drawn around the mean that the seed has given it; a seed without
-a fault never draws it. `heal` ends them all.
+Membership changes and disk losses are delegated to `operators`. Each enabled fault recurs at random
+intervals around the mean that the seed chose, until `heal` is called.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ class Faults:
     """The faults of one world, from the start until `heal`."""
 
     def __init__(self, world: World) -> None:
-        """Schedule the first of each."""
+        """Schedule the first occurrence of each fault."""
         self._world = world
         self._active = True
         self.operators = Operators(world)
@@ -46,7 +45,7 @@ class Faults:
                 self._repeat(fault, every)
 
     def heal(self) -> None:
-        """End all faults: links whole, clocks running, every process up."""
+        """End all faults: restore the links, and resume or restart every process."""
         world = self._world
         self._active = False
         world.knobs = world.knobs.calm()
@@ -59,7 +58,7 @@ class Faults:
 
     def _repeat(self, fault: Callable[[], None], every: int) -> None:
         world, name = self._world, fault.__name__.strip("_").replace("_", " ")
-        pauses = world.chance(name)  # The others come when they come, whether this one does or not.
+        pauses = world.chance(name)  # Independent of the other faults.
 
         def strike(number: int) -> None:
             if self._active:
@@ -74,7 +73,7 @@ class Faults:
         again(1)
 
     def _victim(self) -> SimulatedNode | None:
-        """Draw a node; None if it is not running at the moment."""
+        """Return a random node, or None if it is not running."""
         world = self._world
         node = world.nodes[self._rng.choice(world.ids)]
         return None if node.down or node.node_id in world.paused else node
@@ -99,7 +98,7 @@ class Faults:
         world.end(node, node.life)
 
     def _disk_full(self) -> None:
-        """What a disk is told to write fails until somebody has made room; restarts do not help."""
+        """Fail a disk's writes until space is freed. Restarts do not free space."""
         world = self._world
         world.full_until[self._rng.choice(world.ids)] = world.now + world.soon(
             world.knobs.disk_full_ms
@@ -120,7 +119,7 @@ class Faults:
         world.at(world.soon(world.knobs.pause_ms), resume)
 
     def _partition(self) -> None:
-        """Let the network fall apart; now and then around the leader, who may not notice."""
+        """Partition the network, sometimes around the leader."""
         world = self._world
         leaders = [node for node in world.nodes.values() if node.core.role is RaftRole.LEADER]
         if leaders and self._rng.random() < _AROUND_THE_LEADER:
@@ -130,7 +129,7 @@ class Faults:
         world.at(world.soon(world.knobs.partition_ms), world.network.heal)
 
     def _transfer(self) -> None:
-        """Have leadership handed over, mostly by who has it, mostly to whom it thinks best."""
+        """Request a transfer, usually on the leader and without naming a target."""
         world, node = self._world, self._victim()
         leaders = [node for node in world.nodes.values() if node.core.role is RaftRole.LEADER]
         if leaders and self._rng.random() < 0.9:

@@ -1,7 +1,7 @@
-"""The machines of a seed on the first day: voters and learners know each other, spares know nobody.
+"""Creates the initial nodes of a seed: voters, learners and unconfigured spares.
 
-Rules kept: a machine that lost its disk comes back under its own id and as another incarnation, so
-that nobody counts on what it has forgotten.
+A node that loses its disk returns with the same ID and a new incarnation, so that no other node
+relies on its lost data.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _CLUSTER = ClusterId(b"simulated cluster")
 
 
 def found_node(node_id: int, knobs: Knobs, rng: random.Random, account: Account) -> SimulatedNode:
-    """Return one machine with the disk that it begins with."""
+    """Return one node with its initial disk."""
     members = tuple(
         Member(NodeId(other), f"node-{other}:1", "", incarnation_of(other))
         for other in range(1, knobs.nodes + knobs.learners + 1)
@@ -38,5 +38,5 @@ def found_node(node_id: int, knobs: Knobs, rng: random.Random, account: Account)
 
 
 def incarnation_of(node_id: int, life: int = 0) -> Incarnation:
-    """Return the incarnation that begins in this life of the machine."""
+    """Return the incarnation that a node gets at this restart."""
     return Incarnation((life << 32 | node_id).to_bytes(16, "big"))

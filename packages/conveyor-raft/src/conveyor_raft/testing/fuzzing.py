@@ -1,27 +1,23 @@
-"""Messages that no honest node would send, for as long as one likes.
+"""Fuzz a simulated cluster with messages that no correct node would send.
 
     python -m conveyor_raft.testing.fuzzing --minutes 60 --seed 1
     python -m conveyor_raft.testing.fuzzing --case 17
 
-A case is a simulated cluster under its faults (`world`), with all rules checked after each event,
-that is attacked all the while. What is promised, and what is not:
+Each case injects messages into a simulated cluster with faults (`world`) and checks all invariants
+after each event. The guarantees are:
 
-* A *foreign* envelope changes nothing: of another cluster, another protocol, for another node, from
-  the node itself. Neither does one for or from another life of a member, unless it speaks as the
-  leader, which may have come back since, or of who is no member, which is told to any life. Each
-  is decoded by the real codec and held against the real gate; what the gate lets through is given
-  to the core, which must be in the same state, and want the same done, as without it.
-* An old message of the cluster itself, sent again at any time to whomever it was meant for, breaks
-  no rule, however often and in whatever life or term of both.
-* Whoever is no member is counted for nothing: its votes, acknowledgements and questions break no
-  rule, not even where it answers what a member was asked.
-* Bytes that are damaged are refused with `Corrupt` or protobuf's `DecodeError`, or are another
-  well-formed message; nothing else happens.
-* A well-formed *lie* of a member is outside of what Raft can bear: it may break any promise of the
-  algorithm. It does not crash a node with anything but an error of this package, and is tried on a
-  copy of a node, which is thrown away afterwards.
+* A foreign envelope has no effect. It is foreign if it is from another cluster or protocol, for
+another node, or from the node itself. The same holds for another incarnation of a member, except
+for messages of a leader and removal notices. Each envelope passes through the real codec and
+filter, and must leave the core's state and output unchanged.
+* Replaying an old message to its recipient violates no invariant, in any term or incarnation.
+* Votes, acknowledgements and requests from non-members are ignored, even if they respond to a
+request that was sent to a member.
+* Corrupted bytes raise `Corrupt` or protobuf's `DecodeError`, or decode to a well-formed message.
+* A well-formed false message from a member is outside Raft's fault model and may violate any
+guarantee, but may raise only this package's errors. It is tested on a disposable copy of a node.
 
-A case that fails is printed with the command that shows it again.
+A failing case is printed with the command that replays it.
 """
 
 from __future__ import annotations
@@ -87,10 +83,10 @@ _CASE_SECONDS_MAX = 60
 
 
 class FuzzedWorld(World):
-    """A world whose messages are remembered, and used against it; `tried` says how often."""
+    """A world that records its messages and injects variants. `tried` counts them."""
 
     def __init__(self, seed: int) -> None:
-        """Begin to attack at once."""
+        """Start injecting immediately."""
         super().__init__(seed)
         self.tried: Counter[str] = Counter()
         self._remembered: list[Message] = []
@@ -109,10 +105,10 @@ class FuzzedWorld(World):
         for message in messages:
             self._sent += 1
             if message.to not in self.nodes:
-                self.invariants.on_release(node, message)  # an answer to nobody
+                self.invariants.on_release(node, message)  # There is no recipient.
             elif len(self._remembered) < _KEPT:
                 self._remembered.append(message)
-            else:  # of all messages so far, each is kept with the same chance
+            else:  # Reservoir sampling keeps each message with equal probability.
                 at = self._dice.randrange(self._sent)
                 if at < _KEPT:
                     self._remembered[at] = message
@@ -121,14 +117,14 @@ class FuzzedWorld(World):
         super()._send(node, [message for message in messages if message.to in self.nodes])
 
     def _attack(self) -> None:
-        if not self.knobs.client_every_ms:  # the end has begun: the cluster must come to rest
+        if not self.knobs.client_every_ms:  # The cluster must now converge.
             return
         self.at(1 + self._dice.randrange(2 * _EVERY_MS), self._attack)
         if self._remembered:
             self._dice.choice(self._attacks)()
 
     def _target(self, message: Message) -> SimulatedNode | None:
-        """Return the node that a message is for, if it is running at the moment."""
+        """Return a message's recipient if it is running."""
         node = self.nodes[message.to]
         return None if node.down or node.node_id in self.paused else node
 
@@ -192,7 +188,7 @@ class FuzzedWorld(World):
         self.at_node(0, self._deliver, node, _of_stranger(node, term, body))
 
     def _forge_answer(self, node: SimulatedNode, message: Message) -> None:
-        """Have a stranger answer what was asked of a member, as that one would gladly do."""
+        """Send a positive response from a non-member to a request meant for a member."""
         answer: Any = None
         match message.body:
             case RequestVote():
@@ -230,7 +226,7 @@ class FuzzedWorld(World):
             self._lie(wire)
 
     def _lie(self, wire: pb.Message) -> None:
-        """Let a copy of a node believe it."""
+        """Deliver a false message to a copy of a node."""
         original = self._dice.choice(self._remembered)
         node = self._target(original)
         if node is None:
@@ -248,13 +244,13 @@ class FuzzedWorld(World):
             self.tried[f"lies: {type(error).__name__}"] += 1
 
 
-# ---------------------------------------------------------------------- what travels as bytes
+# ---------------------------------------------------------------------- encoded messages
 
 
 def decode_anything(data: bytes, tried: Counter[str]) -> list[pb.Message]:
-    """Give bytes to every decoder; return the messages that they make as a packet.
+    """Pass bytes to every decoder and return the messages of the decoded packet.
 
-    Only the documented errors may come: protobuf's `DecodeError`, and `Corrupt`.
+    Only `Corrupt` and protobuf's `DecodeError` are acceptable errors.
     """
     for name, decode in _DECODERS:
         try:
@@ -282,7 +278,7 @@ def decode_anything(data: bytes, tried: Counter[str]) -> list[pb.Message]:
 
 
 def fork(core: RaftCore) -> RaftCore:
-    """Return a copy of a core that shares nothing with it but what never changes."""
+    """Return a copy of a core that shares only immutable data with it."""
     shared: list[Any] = core.frames(core.first_index, core.last_id.index)
     shared += [membership for _, membership in core.configurations]
     return copy.deepcopy(core, {id(one): one for one in shared})
@@ -294,7 +290,7 @@ def _of_stranger(node: SimulatedNode, term: Term, body: Any) -> Message:
 
 
 def _standing(core: RaftCore) -> tuple[Any, ...]:
-    """Return all that can be seen of a core, and what it wants done."""
+    """Return the observable state and output of a core."""
     return (
         (core.term, core.voted_for, core.role, core.leader_id, core.next_deadline),
         (core.first_index, core.last_id, core.commit_index, core.applied_index),
@@ -325,7 +321,7 @@ _DECODERS: tuple[tuple[str, Callable[[bytes], Any]], ...] = (
 
 
 def run_case(case: int, tried: Counter[str]) -> str:
-    """Run one case; return what was wrong, or nothing."""
+    """Run one case and return its failure, if any."""
     world = FuzzedWorld(case)
     result = run_seed(case, events=_EVENTS, world=world)
     tried.update(world.tried)
@@ -335,7 +331,7 @@ def run_case(case: int, tried: Counter[str]) -> str:
 
 @contextmanager
 def _bounded() -> Iterator[None]:
-    """Have a case that does not end fail after a time, of its own and not of the clock's."""
+    """Fail a case that exceeds its CPU time limit."""
 
     def give_up(*_: object) -> None:
         raise TimeoutError(f"the case has taken {_CASE_SECONDS_MAX} s of CPU and does not end")
@@ -350,7 +346,7 @@ def _bounded() -> Iterator[None]:
 
 
 def run_cases(first: int, minutes: float) -> tuple[int, list[int], Counter[str]]:
-    """Run cases until the time is over; return how many, which failed, and what was tried."""
+    """Run cases until the time limit; return their count, failures and counters."""
     tried: Counter[str] = Counter()
     failed: list[int] = []
     start = shown = time.monotonic()
@@ -378,7 +374,7 @@ _COMMAND = "python -m conveyor_raft.testing.fuzzing"
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run the command; return 1 if something was not as promised."""
+    """Run the command and return 1 if a guarantee was violated."""
     parser = argparse.ArgumentParser(prog=_COMMAND)
     parser.add_argument("--minutes", type=float, default=1.0, help="how long to go on")
     parser.add_argument("--seed", type=int, default=0, help="the first case")

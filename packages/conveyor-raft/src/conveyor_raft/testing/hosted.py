@@ -1,12 +1,9 @@
-"""State machines in a simulated node: a number, or a user's own behind the session layer.
+"""State machines for simulated nodes.
 
-What for: a simulated node applies frames to a `SimulatedMachine`. Scripts and unit tests use
-`RunningChecksum`, in which equal numbers mean equal commands. The simulator uses `HostedMachine`:
-a workload's machine as a real node would run it, with everything that it does on the account of the
-`Account`, which is shared by all nodes and all their lives.
-
-Rules kept: the account never asks a machine whether it is right; it compares what one of them did
-with what any other did at the same index.
+A simulated node applies frames to a `SimulatedMachine`. Scripts and unit tests use
+`RunningChecksum`. The simulator uses `HostedMachine`, which runs a workload's machine behind the
+session layer as a real node would. It reports to an `Account` that is shared across nodes and
+restarts and that compares the results of all machines at each index.
 """
 
 from __future__ import annotations
@@ -30,15 +27,15 @@ from conveyor_raft.testing.violated import Violated
 from conveyor_raft.testing.workload import Workload
 
 _STAMP = struct.Struct("<QIH")
-_UNANSWERED_MAX = 1  # A client in a session calls again when it has its answer.
+_UNANSWERED_MAX = 1  # A session client has one call in flight at a time.
 
 
 class SimulatedMachine(Protocol):
-    """What a simulated node applies entries to."""
+    """The state machine interface of a simulated node."""
 
     @property
     def digest(self) -> int:
-        """A number that is equal where the same commands were applied."""
+        """A number that is equal on machines that applied the same commands."""
         ...
 
     def apply(self, frames: Sequence[Frame]) -> None:
@@ -46,11 +43,11 @@ class SimulatedMachine(Protocol):
         ...
 
     def capture(self) -> Any:
-        """Return the state as it is."""
+        """Return the current state."""
         ...
 
     def restore(self, captured: Any) -> None:
-        """Return to a state that was captured, here or elsewhere."""
+        """Restore a state that any node captured."""
         ...
 
 
@@ -81,7 +78,7 @@ class RunningChecksum:
 
 
 class Stamped(NamedTuple):
-    """A command with the number of the call that it belongs to; each attempt has other bytes."""
+    """A command with its call number and attempt, so that each attempt is unique."""
 
     call: int
     attempt: int
@@ -90,14 +87,14 @@ class Stamped(NamedTuple):
 
 
 class Account:
-    """What all machines of one run have done."""
+    """The record of what all state machines of one run have done."""
 
     def __init__(self, workload: Workload) -> None:
         self.workload = workload
         self.executed: dict[int, Entry[Any]] = {}
-        """By the number of a call: the entry that took effect, with the command as it was drawn."""
+        """The entry that took effect, with its original command, by call number."""
         self.attempts: dict[int, int] = {}
-        """Likewise: which attempt at it that was."""
+        """The attempt that took effect, by call number."""
         self.results: dict[int, Any] = {}
         self._snapshots: dict[int, bytes] = {}
         self._decoded: dict[int, tuple[Frame, list[tuple[bytes, Any]]]] = {}
@@ -106,7 +103,7 @@ class Account:
         self, frame: Frame, layer: SessionLayer[Any, Any, Any]
     ) -> Sequence[tuple[bytes, Any]]:
         """Return payloads and commands; immutable ones are decoded once for all nodes."""
-        known = self._decoded.get(id(frame))  # which is kept, so nothing else has its id
+        known = self._decoded.get(id(frame))  # Retained, so the ID is unique.
         if known is not None:
             return known[1]
         decoded = [(payload, layer.decode_command(payload)) for payload in frame.payloads()]
@@ -137,7 +134,7 @@ class Account:
 
 
 class HostedMachine:
-    """A workload's state machine with sessions, applied to as the apply lane does."""
+    """A workload's state machine with sessions, driven as the real applier would."""
 
     __slots__ = ("_account", "_index", "_layer", "digest")
 
@@ -153,7 +150,7 @@ class HostedMachine:
         return self._layer.state
 
     def apply(self, frames: Sequence[Frame]) -> None:
-        """Apply all commands, and have results and state checked."""
+        """Apply all commands and check the results and the state."""
         account, layer, digest = self._account, self._layer, self.digest
         results, apply = account.results, layer.apply
         for frame in frames:
@@ -193,7 +190,7 @@ class HostedMachine:
         return self._index, self.digest, data
 
     def restore(self, captured: Any) -> None:
-        """Restore a snapshot; one of what was restored must be the same."""
+        """Restore a snapshot and check that a new snapshot equals it."""
         self._index, self.digest, data = captured
         self._layer.restore(data)
         if snapshot_bytes(self._layer.snapshot()) != data:
@@ -208,7 +205,7 @@ def session_layer(account: Account) -> SessionLayer[Any, Any, Any]:
 
 
 class _Recorder:
-    """A state machine whose commands are stamped, and that accounts for each it applies."""
+    """A state machine wrapper that unwraps stamped commands and records each one."""
 
     def __init__(self, account: Account) -> None:
         self._account = account
@@ -225,7 +222,7 @@ class _Recorder:
         return self._inner.state
 
     def apply(self, entry: Entry[Any]) -> Any:
-        call, attempt, _, entry.command = entry.command  # The entry is nobody else's.
+        call, attempt, _, entry.command = entry.command  # The entry is not shared.
         first = self._executed.setdefault(call, entry)
         if first is entry:
             self._account.attempts[call] = attempt

@@ -1,8 +1,7 @@
-"""What must hold after every event, each rule under the name by which the literature knows it.
+"""The invariants that are checked after every event, under their usual names.
 
-The checker never asks a core whether it is right. It keeps its own account: who led which term,
-which entry stands under which (index, term), what was committed and by whom, what each node voted,
-and it looks at the disks itself. Every check costs the same however long the run is.
+The checker does not trust the cores. It inspects the disks and keeps its own record of leaders,
+entries, commits and votes. The cost of a check does not grow with the length of the run.
 """
 
 from __future__ import annotations
@@ -44,7 +43,7 @@ _LARGEST_ENTRY_BYTES = 4_096
 
 
 class Seen:
-    """A node as it was after its last event; it may only go forward within one life."""
+    """A node's state after its last event, which must not regress between restarts."""
 
     __slots__ = (
         "applied",
@@ -58,7 +57,7 @@ class Seen:
     )
 
     def __init__(self) -> None:
-        self.life = 0  # not seen yet; lives begin with 1
+        self.life = 0  # Not seen yet; `life` starts at 1.
         self.term = self.commit = self.applied = 0
         self.leading_last = self.leading_last_term = 0
         self.vote: int | None = None
@@ -66,10 +65,10 @@ class Seen:
 
 
 class Invariants:
-    """The account of one run."""
+    """Checks the invariants of one run."""
 
     def __init__(self, nodes: Mapping[int, SimulatedNode], options: CoreOptions) -> None:
-        """Begin with a cluster in which nothing has happened yet."""
+        """Start with a new cluster."""
         self._nodes = nodes
         self._copies = Copies(nodes)
         self._agreed = Agreed()
@@ -90,7 +89,7 @@ class Invariants:
                 self._agreed.register(frame, 0)
             self.after_event(node)
 
-    # -------------------------------------------------------------- what the nodes do
+    # -------------------------------------------------------------- node actions
 
     def on_leader(self, node: SimulatedNode) -> None:
         """Election safety, leader completeness."""
@@ -100,7 +99,7 @@ class Invariants:
         if first != node.node_id:
             raise Violated("election safety", f"nodes {first} and {node.node_id} lead term {term}")
         self._configurations.on_leader(node)
-        # What a later term committed does not concern one that is won late: it can do no harm.
+        # A leader that is elected late is harmless and need not have the entries of later terms.
         last = bisect_left(self._agreed.committed_in, term) - 1
         if not _holds(core, last, self._agreed.committed[last]):
             raise Violated(
@@ -110,7 +109,7 @@ class Invariants:
             )
 
     def on_write(self, node: SimulatedNode, write: Write) -> None:
-        """Log matching, and nobody deletes what is committed."""
+        """Check log matching, and that no committed entry is deleted."""
         cut, commit = write.truncate_from, self._seen[node.node_id].commit
         if write.snapshot is not None:
             cut = LogIndex(write.snapshot.index + 1)
@@ -155,7 +154,7 @@ class Invariants:
             self._check_ack(node, message, body)
         elif isinstance(body, RequestVote):
             if node.core.role is RaftRole.CANDIDATE and node.core.term == message.term:
-                self._configurations.on_campaign(node)  # else it waited for a slow disk
+                self._configurations.on_campaign(node)  # Otherwise a slow disk delayed it.
             self._check_vote(node, message.term, node.node_id)
         elif isinstance(body, VoteReply) and body.granted:
             self._check_vote(node, message.term, message.to)
@@ -177,7 +176,7 @@ class Invariants:
         self._states.check(node)
 
     def on_wipe(self, node: SimulatedNode) -> None:
-        """A node lost its disk: what was counted on it may be gone."""
+        """Record that a node lost its disk and the copies on it."""
         self._seen[node.node_id] = Seen()
 
     def on_recovered(self, node: SimulatedNode) -> None:
@@ -193,7 +192,7 @@ class Invariants:
     # -------------------------------------------------------------- after every event
 
     def after_event(self, node: SimulatedNode) -> None:
-        """Everything about one node that must hold at any time."""
+        """Check all invariants of one node."""
         core = node.core
         term, commit, applied = core.term, core.commit_index, core.applied_index
         last, last_term = core.last_id
@@ -250,7 +249,7 @@ class Invariants:
             self.compare_logs()
 
     def compare_logs(self) -> None:
-        """Log matching of all pairs, in memory and on disk: they are what the account has."""
+        """Compare all logs, in memory and on disk, with the global record."""
         for node in self._nodes.values():
             core, disk = node.core, node.disk
             self._agreed.compare(disk.frames, None)
@@ -289,7 +288,7 @@ class Invariants:
             or leader.core.role is not RaftRole.LEADER
             or leader.core.term != message.term
         ):
-            return  # nobody will count it
+            return  # The acknowledgement will not be counted.
         expected = leader.core.term_at(ack.match)
         if expected is not None and not disk.has(ack.match, expected):
             raise Violated(

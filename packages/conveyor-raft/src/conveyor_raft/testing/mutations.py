@@ -1,6 +1,6 @@
-"""How a fuzzer changes what travels between nodes: envelopes, fields, bytes.
+"""The fuzzer's mutations of envelopes, fields and bytes.
 
-Rules kept: chance is an argument; nothing here knows what a change should lead to (`fuzzing`).
+The random source is always an argument. The expected outcomes are defined in `fuzzing`.
 """
 
 from __future__ import annotations
@@ -45,14 +45,14 @@ def _other_life_of_sender(greeting: pb.Greeting, rng: random.Random) -> None:
 Change = Callable[[pb.Greeting, random.Random], None]
 
 FOREIGN: tuple[Change, ...] = (_other_cluster, _other_protocol, _other_addressee, _itself)
-"""Each makes an envelope one that must change nothing."""
+"""Mutations that produce an envelope that must be ignored."""
 
 OTHER_LIVES: tuple[Change, ...] = (_other_life_of_addressee, _other_life_of_sender)
-"""Each makes an envelope one that must change nothing between two members, unless one leads."""
+"""Mutations that produce an envelope that must be ignored unless it involves a leader."""
 
 
 def change_fields(wire: Wire, rng: random.Random, times: int) -> None:
-    """Give fields of a message other values, of their type: any number, any bytes, or nothing."""
+    """Replace fields of a message with arbitrary values of their type, or clear them."""
     for _ in range(times):
         owner: Any = wire
         field: Any = None
@@ -81,7 +81,7 @@ def _change_field(owner: Any, field: Any, value: Any, rng: random.Random) -> Non
 
 
 def damage(data: bytes, rng: random.Random) -> bytes:
-    """Return other bytes: with bits flipped, cut short, doubled, or nothing but chance."""
+    """Return the bytes with flipped bits, truncated, duplicated or randomized."""
     changed = bytearray(data)
     match rng.randint(0, 5):
         case 0:

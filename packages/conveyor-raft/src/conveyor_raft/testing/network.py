@@ -1,8 +1,8 @@
-"""A network that loses, delays, duplicates and reorders, and falls apart along several shapes.
+"""A simulated network with loss, delay, duplication, reordering and partitions.
 
-Who can hear whom is a set of cut (sender, receiver) pairs, so a link may be dead in one direction
-only. Partitions cut a message when it is sent and again when it arrives; what was delayed before
-the cut and arrives after the healing is a ghost that the core must survive.
+A partition is a set of blocked (sender, receiver) pairs, so it can be one-way. It is checked when a
+message is sent and when it arrives. A message that is delayed across a whole partition arrives as a
+"ghost", which the core must tolerate.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ Pair = tuple[int, int]
 
 
 def halves(nodes: Sequence[int], rng: random.Random) -> set[Pair]:
-    """Two groups that cannot hear each other."""
+    """Split the nodes into two groups."""
     shuffled = rng.sample(nodes, len(nodes))
     cut = rng.randint(1, max(1, len(nodes) - 1))
     left, right = shuffled[:cut], shuffled[cut:]
@@ -24,24 +24,24 @@ def halves(nodes: Sequence[int], rng: random.Random) -> set[Pair]:
 
 
 def around(one: int, nodes: Sequence[int]) -> set[Pair]:
-    """This node alone."""
+    """Isolate the given node."""
     return {pair for other in nodes if other != one for pair in ((one, other), (other, one))}
 
 
 def isolated(nodes: Sequence[int], rng: random.Random) -> set[Pair]:
-    """One node alone."""
+    """Isolate a random node."""
     return around(rng.choice(nodes), nodes)
 
 
 def one_way(nodes: Sequence[int], rng: random.Random) -> set[Pair]:
-    """One node that is heard but hears nobody, or the reverse."""
+    """Block either the incoming or the outgoing links of one node."""
     one = rng.choice(nodes)
     deaf = rng.random() < 0.5
     return {(other, one) if deaf else (one, other) for other in nodes if other != one}
 
 
 def ring(nodes: Sequence[int], rng: random.Random) -> set[Pair]:
-    """Every node hears its two neighbours only, so every node sees a different majority."""
+    """Connect each node to its two neighbors only, so each sees a different majority."""
     order = rng.sample(nodes, len(nodes))
     near = set()
     for position, node in enumerate(order):
@@ -51,14 +51,14 @@ def ring(nodes: Sequence[int], rng: random.Random) -> set[Pair]:
 
 
 def bridge(nodes: Sequence[int], rng: random.Random) -> set[Pair]:
-    """Two groups, and one node that hears both."""
+    """Split the nodes into two groups with one node connected to both."""
     middle = rng.choice(nodes)
     return {pair for pair in halves(nodes, rng) if middle not in pair}
 
 
 _RARELY_EARLY = 0.7
 _LUCK = (0.3, 1.0, 3.0, 100.0)
-"""Of an uneven link: how much better than others it is."""
+"""The relative quality of an uneven link."""
 
 SHAPES: tuple[Callable[[Sequence[int], random.Random], set[Pair]], ...] = (
     halves,
@@ -70,10 +70,10 @@ SHAPES: tuple[Callable[[Sequence[int], random.Random], set[Pair]], ...] = (
 
 
 class SimulatedNetwork:
-    """Decides, for each message, when copies of it arrive; `counts` says what it did."""
+    """Decides when the copies of each message arrive. `counts` records the faults."""
 
     def __init__(self, nodes: Sequence[int], knobs: Knobs, rng: random.Random) -> None:
-        """Begin whole."""
+        """Start without partitions."""
         self._nodes = nodes
         self._rng = rng
         self._cut: set[Pair] = set()
@@ -83,14 +83,14 @@ class SimulatedNetwork:
         self.set_faults(knobs)
 
     def set_faults(self, knobs: Knobs) -> None:
-        """Behave according to other knobs from now on."""
+        """Switch to other fault settings."""
         self._knobs = knobs
         self._drop = knobs.drop
         self._duplicate = knobs.drop + knobs.duplicate
         self._ghost = self._duplicate + knobs.ghost
 
     def partition(self, alone: int | None = None) -> None:
-        """Fall apart: around this node, or in a shape by chance."""
+        """Partition the network around the given node or in a random shape."""
         if alone is None:
             self._cut = self._rng.choice(SHAPES)(self._nodes, self._rng)
         else:
@@ -98,11 +98,11 @@ class SimulatedNetwork:
         self.counts["partitions"] += 1
 
     def heal(self) -> None:
-        """Become whole."""
+        """Remove the partition."""
         self._cut = set()
 
     def is_cut(self, sender: int, receiver: int) -> bool:
-        """Whether nothing gets through at the moment; counted."""
+        """Return whether the link is blocked, and count the blocked message."""
         if self._cut and (sender, receiver) in self._cut:
             self.counts["cut"] += 1
             return True
@@ -111,9 +111,9 @@ class SimulatedNetwork:
     def arrivals(
         self, sender: int, receiver: int, now: int, *, rare: bool = False
     ) -> tuple[int, ...]:
-        """Return when the copies of a message arrive that leaves now; perhaps none.
+        """Return the arrival times of a message's copies, or none if it is lost.
 
-        Of the `rare` ones many are late, or there would hardly be a late one.
+        `rare` messages are delayed more often, because otherwise they would almost never be late.
         """
         if self.is_cut(sender, receiver):
             return ()

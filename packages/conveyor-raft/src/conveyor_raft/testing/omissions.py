@@ -1,7 +1,7 @@
-"""What a seed would do, less what is left out: the handle by which a run is made smaller.
+"""Omits events from a seed's run, which is how a failing run is minimized.
 
-Every fault that strikes and every proposal is an event with a name and a number; it draws from a
-source of chance of its own, so leaving one out does not change what the others are.
+Every fault and proposal is an event with a name, a number and its own random stream, so omitting
+one does not change the others.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from conveyor_raft.testing.swarm import Knobs
 
 @dataclass(frozen=True, slots=True)
 class Without:
-    """What does not happen: events (a name and a number), and knobs that stand at their calm."""
+    """The omitted events, by name and number, and the disabled fault settings."""
 
     events: frozenset[tuple[str, int]] = frozenset()
     knobs: frozenset[str] = frozenset()
 
     def calmed(self, knobs: Knobs) -> Knobs:
-        """Return the knobs with those that are left out at their defaults."""
+        """Return the settings with the omitted ones reset to their defaults."""
         return dataclasses.replace(knobs, **{name: CALM[name] for name in self.knobs})
 
     def __str__(self) -> str:
@@ -34,10 +34,10 @@ class Without:
 
     @classmethod
     def parse(cls, text: str) -> Without:
-        """Return what `str` has written.
+        """Parse the output of `str`.
 
         Raises:
-            ValueError: the text names what there is not.
+            ValueError: The text contains an unknown name.
         """
         events, knobs = set(), set()
         for part in filter(None, text.split(",")):
@@ -59,11 +59,11 @@ CALM = {
     for field in dataclasses.fields(Knobs)
     if field.default is not dataclasses.MISSING and field.name not in _SHAPE
 }
-"""What each knob stands at where its fault is off; the cluster keeps its shape."""
+"""The value that disables each fault. The cluster's shape is not included."""
 
 
 def _spans(numbers: Sequence[int]) -> Iterable[str]:
-    """Yield runs of consecutive numbers, which ascend."""
+    """Yield the runs of consecutive numbers in an ascending sequence."""
     first = numbers[0]
     for number, following in zip(numbers, (*numbers[1:], None), strict=True):
         if following != number + 1:

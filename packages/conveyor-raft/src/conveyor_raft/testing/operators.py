@@ -1,8 +1,8 @@
-"""The operators of a world: they change who belongs to the cluster, and lose disks.
+"""Simulated operators that change the membership and lose disks.
 
-They are as careless as the protocol allows (dead nodes are promoted, old intentions are repeated,
-several voters are exchanged at once), with one exception: a voter whose disk is gone counts for
-nothing, so they see to it that the others are a majority of every configuration.
+They are as careless as the protocol allows: they promote dead nodes, repeat stale requests and
+replace several voters at once. They only ensure that the voters with intact disks are a majority of
+every configuration.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ _TOKENS_FROM = 1 << 40
 
 
 class Operators:
-    """They go on until the faults of the world end."""
+    """The operators of a run, which act until the faults are healed."""
 
     def __init__(self, world: World) -> None:
-        """Begin with no wish."""
+        """Start with no previous request."""
         self._world = world
         self.rng = world.rng
         self._token = _TOKENS_FROM
         self._seen_version: LogId = ZERO_ID
 
     def change(self) -> None:
-        """Ask somebody who may lead for a change."""
+        """Request a membership change from a likely leader."""
         world = self._world
         node = self._leader()
         membership = None if node is None else node.core.membership
@@ -56,7 +56,7 @@ class Operators:
         world.invariants.after_event(node)
 
     def wipe(self) -> None:
-        """Take a node's disk away, and give it an empty one."""
+        """Replace a node's disk with an empty one."""
         world = self._world
         node = world.nodes[self.rng.choice(world.ids)]
         if world.invariants.outcomes.open_changes or not self._can_lose(node):
@@ -68,7 +68,7 @@ class Operators:
         world.revive_later(node)
 
     def lose_tail(self) -> None:
-        """Let a disk forget the end of what was durable, or its snapshot; its storage says so."""
+        """Make a disk lose its log's tail or its snapshot, and report the loss."""
         world = self._world
         node = world.nodes[self.rng.choice(world.ids)]
         disk, rng = node.disk, self.rng
@@ -134,7 +134,7 @@ class Operators:
         return MembershipChange(tuple(add), tuple(promoted), tuple(demoted), tuple(removed))
 
     def _survives(self, membership: Membership, lost: int = 0) -> bool:
-        """Whether those who still have the disk that they were added with can decide."""
+        """Return whether the members that still have their original disk form a quorum."""
         nodes = self._world.nodes
         for half in membership.halves:
             healthy = 0

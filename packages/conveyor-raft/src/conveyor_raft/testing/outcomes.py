@@ -1,11 +1,9 @@
-"""What must come of proposals.
+"""Invariants of proposals.
 
-Rules checked:
-
-* every proposal ends once;
-* acknowledged is committed: as it was proposed, and durable on a quorum at that moment;
-* acknowledged is applied, by the node that says so;
-* refused is never committed.
+* Every proposal completes exactly once.
+* An acknowledged proposal is committed unchanged and is durable on a quorum.
+* The acknowledging node has applied it.
+* A rejected proposal is never committed.
 """
 
 from __future__ import annotations
@@ -20,10 +18,10 @@ from conveyor_raft.testing.violated import Violated
 
 
 class Outcomes:
-    """The account of the proposals of one run."""
+    """Checks the proposals of one run."""
 
     def __init__(self, agreed: Agreed, copies: Copies) -> None:
-        """Begin with nobody waiting."""
+        """Start with no pending proposals."""
         self._agreed = agreed
         self._copies = copies
         self._open: dict[int, tuple[int, Proposed, Sequence[bytes]]] = {}
@@ -32,15 +30,15 @@ class Outcomes:
     def on_proposed(
         self, node: SimulatedNode, token: int, proposed: Proposed, payloads: Sequence[bytes]
     ) -> None:
-        """Remember what must come of a proposal."""
+        """Record an accepted proposal."""
         self._open[token] = node.node_id, proposed, payloads
 
     def on_refused(self, payloads: Sequence[bytes]) -> None:
-        """Remember what must never be committed."""
+        """Record payloads that must never be committed."""
         self._refused.update(payloads)
 
     def on_finished(self, node: SimulatedNode, token: int, outcome: Outcome) -> None:
-        """One end for each token; applied means durable on a majority, as proposed."""
+        """Check that a token completes once, and is durable on a quorum if applied."""
         if token not in self._open:
             raise Violated("every proposal ends once", f"token {token} ended twice: {outcome}")
         _, proposed, payloads = self._open.pop(token)
@@ -72,22 +70,22 @@ class Outcomes:
                 raise Violated("acknowledged is committed", f"entry {key} is not what was proposed")
 
     def on_crash(self, node: SimulatedNode) -> None:
-        """The tokens of a process end with it."""
+        """Drop the pending proposals of a crashed node."""
         for token in [token for token, (owner, *_) in self._open.items() if owner == node.node_id]:
             del self._open[token]
 
     @property
     def open_changes(self) -> int:
-        """How many changes of the membership have not ended."""
+        """The number of pending membership changes."""
         return sum(not payloads for _, _, payloads in self._open.values())
 
     @property
     def open_tokens(self) -> int:
-        """How many proposals have not ended."""
+        """The number of pending proposals."""
         return len(self._open)
 
     def at_the_end(self) -> None:
-        """What can only be said when the run is over."""
+        """Run the checks that need the complete run."""
         for index, term in enumerate(self._agreed.committed):
             entry = self._agreed.entries.get((index, term))
             if entry is not None and entry.payload in self._refused:

@@ -1,10 +1,8 @@
-"""What must hold of a leader whom nobody hears: it does not go on as one.
+"""Checks that a leader without a quorum steps down.
 
-Rules checked: a leader without a quorum steps down: where this is asked for (`check_quorum`), who
-has not heard a quorum of its voters for the longest election timeout, and one heartbeat's
-interval, leads no more when it has had its turn.
-
-The account is the simulator's own: when which message reached which leader, by that node's clock.
+With `check_quorum`, a leader that has not heard from a quorum for the maximum election timeout plus
+one heartbeat interval must step down at its next `take`. The checker records the arrival of each
+message itself, by the leader's clock.
 """
 
 from __future__ import annotations
@@ -15,13 +13,14 @@ from conveyor_raft.testing.simulated_node import SimulatedNode
 from conveyor_raft.testing.violated import Violated
 
 _ANSWERS = (AppendAck, AppendConflict, HeartbeatReply)
-_SLACK_MS = 10  # Inputs that share a take wait a little, and clocks are rounded.
+_SLACK_MS = 10  # Allows for batched inputs and rounded clocks.
 
 
 class Reign:
-    """One node leading one term in one life; `good_until_ms` holds for the membership.
+    """One period of leadership. `good_until_ms` applies to the current membership.
 
-    A leader looks who is there once in a heartbeat's interval, so it has one for a new membership.
+    A leader checks its quorum once per heartbeat interval, so it gets one interval of grace after a
+    membership change.
     """
 
     __slots__ = ("good_until_ms", "heard_ms", "life", "look_ms", "membership", "since_ms", "term")
@@ -36,19 +35,19 @@ class Reign:
 
 
 class ReachRules:
-    """The account of one run."""
+    """Checks the check-quorum invariant of one run."""
 
     def __init__(self) -> None:
-        """Begin with nobody leading."""
+        """Start with no leader."""
         self._reigns: dict[int, Reign] = {}
 
     def after_step(self, node: SimulatedNode, message: Message, local_ms: int) -> None:
-        """Note that a leader has heard a follower."""
+        """Record that a leader heard from a follower."""
         if message.term == node.core.term and isinstance(message.body, _ANSWERS):
             self._reign(node, local_ms).heard_ms[message.sender] = local_ms
 
     def after_take(self, node: SimulatedNode, local_ms: int) -> None:
-        """Check a node that leads, and is to look who is there, after it had its turn."""
+        """Check a leader with check-quorum after a `take`."""
         reign, membership = self._reign(node, local_ms), node.core.membership
         if membership is reign.membership and local_ms <= reign.good_until_ms:
             return

@@ -1,6 +1,4 @@
-"""Those who read in a world: on any node, on whoever takes itself for the leader the longest, and
-by lease, sometimes, where there are leases.
-"""
+"""Simulated readers that query any node, including stale leaders, sometimes by lease."""
 
 from __future__ import annotations
 
@@ -12,10 +10,10 @@ _OLDEST_LEADER = 0.3
 
 
 class Readers:
-    """They go on until the world's knobs say that nobody reads any more."""
+    """The readers of a run, which read until the world's settings stop them."""
 
     def __init__(self, world: World, clients: Clients) -> None:
-        """Begin at once; the clients write down what they are told."""
+        """Start reading immediately. The clients record the results."""
         self._world = world
         self._clients = clients
         self._token = 0

@@ -1,4 +1,4 @@
-"""One seed from its start to its end, or to the first rule that does not hold."""
+"""Runs one seed to completion or to the first violated invariant."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from conveyor_raft.testing.world import World
 
 
 class Result(NamedTuple):
-    """What one seed has shown, in so many seconds of CPU; `failure` is empty if all rules held.
+    """The result and CPU time of one seed. `failure` is empty if it passed.
 
-    `counts` are the faults and what came of them, `heard` how often a node in a role was told a
-    message of a kind, `rule` the name of the rule that did not hold.
+    `counts` counts faults and their effects, `heard` counts messages by role and type, and `rule`
+    names the violated invariant.
     """
 
     seed: int
@@ -33,11 +33,11 @@ class Result(NamedTuple):
 
 
 def run_world(world: World, events: int) -> None:
-    """Run a world for so many events under its faults, then let it heal.
+    """Run a world with faults for a number of events, then heal it.
 
     Raises:
-        Violated: a rule does not hold.
-        InvariantViolation: a core has found out by itself.
+        Violated: The simulator detected a violation.
+        InvariantViolation: A core detected a violation.
     """
     faults = Faults(world)
     Readers(world, Clients(world))
@@ -55,16 +55,16 @@ def run_seed(
     without: Without | None = None,
     world: World | None = None,
 ) -> Result:
-    """Run one seed to its end, or to the first rule that does not hold.
+    """Run one seed to completion or to the first violated invariant.
 
-    A `world` made of the seed beforehand can be looked at afterwards.
+    Pass a `world` that was created from the seed to inspect it afterward.
     """
     start = time.process_time()
     world = world or World(seed, workload, without)
     failure = rule = ""
     try:
         run_world(world, events)
-    except Exception as error:  # a crash of the core is a finding like any other
+    except Exception as error:  # A crash of the core is a failure too.
         rule = error.name if isinstance(error, Violated) else type(error).__name__
         failure = f"{type(error).__name__}: {error}"
     seconds = time.process_time() - start
@@ -76,7 +76,7 @@ def run_seed(
 def replay_command(
     seed: int, events: int, workload: str = "", without: Without | None = None
 ) -> str:
-    """Return the command that shows a seed again."""
+    """Return the command that replays a seed."""
     parts = [f"python -m conveyor_raft.testing.simulator --seed {seed} --events {events}"]
     if workload:
         parts.append(f"--workload {workload}")

@@ -1,13 +1,11 @@
-"""The end of a run: without faults, a cluster that is worth its name comes to rest.
+"""The final phase of a run, which checks that the healed cluster converges.
 
-What for: under faults, no rule may break, but a node that does nothing breaks none either. So in
-the end everything heals, and then somebody must lead, every proposal must end, and all nodes must
-be in equal states. What a crash or a partition has left behind shows here.
+A node that does nothing violates no safety invariant. So after all faults are healed, there must be
+a leader, every proposal must complete, and all members must reach the same state.
 
-Rules kept: liveness is judged by progress, not by time alone; a machine that does not belong to the
-cluster any more goes on running and needs no progress, but it must come to rest like all others:
-nobody waits on it, and it campaigns no more. Only one whose voters were all removed with it may go
-on asking them: none of them can know that it is out.
+Liveness is judged by progress, not by time alone. A removed node keeps running and need not make
+progress, but it must have no pending requests and stop campaigning. The exception is a node whose
+voters were all removed with it, because none of them can know of the removal.
 """
 
 from __future__ import annotations
@@ -24,17 +22,17 @@ _PATIENCE_ELECTIONS = 10
 
 
 class Settling:
-    """The end phase of one world, from which all faults are gone."""
+    """The fault-free final phase of one world."""
 
     def __init__(self, world: World) -> None:
         """Prepare."""
         self._world = world
 
     def run(self) -> None:
-        """Serve a while, then go on until all is quiet and equal.
+        """Serve clients for a while, then run until the cluster converges.
 
         Raises:
-            Violated: nothing has moved for longer than ten elections take.
+            Violated: There was no progress for the duration of ten elections.
         """
         world = self._world
         quiet_from = world.now + _SERVE_MS
@@ -65,7 +63,7 @@ class Settling:
             world.clients.at_the_end()
 
     def _membership(self) -> Membership | None:
-        """Return what the newest leader works with, if it is in force for good."""
+        """Return the latest leader's configuration if it is final."""
         leader: RaftCore | None = None
         for node in self._world.nodes.values():
             core = node.core
@@ -78,7 +76,7 @@ class Settling:
         return None if membership.joint or since > leader.commit_index else membership
 
     def _is_over(self) -> bool:
-        """Whether one leads, nobody waits, and all nodes are equal."""
+        """Return whether there is a leader, no pending request and one common state."""
         states = set()
         leaders = 0
         membership = self._membership()
@@ -104,7 +102,7 @@ class Settling:
 
 
 def _asks_a_member(node: SimulatedNode, membership: Membership) -> bool:
-    """Whether somebody whose vote a node asks for belongs to the cluster."""
+    """Return whether a node requests a vote from any current member."""
     known, own = node.core.membership, node.identity.node_id
     return known is None or any(
         voter != own and membership.get(voter) is not None for voter in known.electors

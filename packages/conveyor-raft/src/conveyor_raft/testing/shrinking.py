@@ -1,9 +1,8 @@
-"""From a failing run of thousands of events to the few without which it does not fail.
+"""Minimizes a failing run to the few events that cause the failure.
 
-Delta debugging (Zeller and Hildebrandt, 2002) over the script of a seed: faults are calmed one kind
-after the other, then faults and proposals are left out in ever smaller groups, as long as the same
-rule breaks. What a run draws for one event does not depend on another (`omissions`), so most of
-what is left out was not needed, and what remains reads as the story of the bug.
+This is delta debugging (Zeller and Hildebrandt, 2002). Fault types are disabled one by one, and
+then individual faults and proposals are omitted in ever smaller groups, as long as the same
+invariant fails. It works because the random choices of events are independent (see `omissions`).
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ RUNS_MAX = 400
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """One failing run: what was left out, what still happened, and how it ended."""
+    """A failing run: the omitted events, the remaining events and the result."""
 
     without: Without
     events: int
@@ -31,15 +30,15 @@ class Run:
 
 
 class Shrinker:
-    """Makes the failing run of one seed smaller."""
+    """Minimizes the failing run of one seed."""
 
     def __init__(
         self, seed: int, *, events: int, workload: Workload | None = None, runs_max: int = RUNS_MAX
     ) -> None:
-        """Run the seed as it is.
+        """Run the seed unchanged.
 
         Raises:
-            ValueError: it does not fail.
+            ValueError: The seed does not fail.
         """
         self._seed = seed
         self._workload = workload
@@ -96,7 +95,7 @@ class Shrinker:
         world = World(self._seed, self._workload, without)
         world.trace.keep(trace)
         result = run_seed(self._seed, events=events, world=world)
-        # One that failed under its faults fails at the same event again; none need come after.
+        # A failure during the fault phase recurs at the same event, so the run can stop there.
         reached = world.events if result.failure and world.events < events else events
         return Run(without, reached, tuple(world.happened), result, world)
 

@@ -1,14 +1,13 @@
-"""The simulator's command: many seeds, all processors, one line to replay what fails.
+"""Run simulator seeds on all CPU cores, or replay and minimize one seed.
 
     python -m conveyor_raft.testing.simulator --seeds 300 --events 10000
     python -m conveyor_raft.testing.simulator --seed 17 --events 10000 --trace 50
     python -m conveyor_raft.testing.simulator --seed 17 --events 10000 --shrink
 
-A seed draws a cluster and its faults (`swarm`), runs it (`world`) and checks it after each event
-(`invariants`). What fails is printed with its rule, and with the command that shows it again; with
-`--shrink` that command leaves out of the run whatever is not needed for the rule to break. The
-counters say what the seeds have reached: a fault that is rare, or a message that no leader was
-told, proves nothing.
+A seed determines a cluster and its faults (`swarm`), which is run (`world`) and checked after each
+event (`invariants`). A failure is printed with the invariant and a replay command. `--shrink` omits
+all events that the failure does not need. The counters show the coverage of the run: rare faults,
+and messages that a role never received.
 """
 
 from __future__ import annotations
@@ -73,7 +72,7 @@ _WORD_SECONDS = 60.0
 
 
 def _prepare() -> None:
-    """Have a process of its own collect garbage less often: a run hardly leaves any."""
+    """Make a worker process collect garbage less often, because runs produce little."""
     gc.freeze()
     gc.set_threshold(50_000, 20, 100)
 
@@ -85,7 +84,7 @@ def _run_named(seed: int, *, events: int, workload: str) -> Result:
 def run_seeds(
     seeds: Iterable[int], *, events: int, jobs: int, workload: str = ""
 ) -> Iterator[Result]:
-    """Run seeds on several processes, no seed before one can take it; results come as ready."""
+    """Run seeds lazily on several processes and yield the results as they complete."""
     one = partial(_run_named, events=events, workload=workload)
     if jobs == 1:
         yield from map(one, seeds)
@@ -96,7 +95,7 @@ def run_seeds(
         try:
             for seed in seeds:
                 running.add(pool.submit(one, seed))
-                if len(running) > jobs:  # one waits, so that no process does
+                if len(running) > jobs:  # Keep one seed queued so that no worker idles.
                     done, running = wait(running, return_when=FIRST_COMPLETED)
                     yield from (future.result() for future in done)
             yield from (future.result() for future in as_completed(running))
@@ -105,10 +104,10 @@ def run_seeds(
 
 
 class Report:
-    """The figures of many seeds."""
+    """Statistics over many seeds."""
 
     def __init__(self, events: int, workload: str = "") -> None:
-        """Begin at nothing."""
+        """Start with empty counters."""
         self._events_per_seed = events
         self._workload = workload
         self._start = time.perf_counter()
@@ -123,11 +122,11 @@ class Report:
 
     @property
     def elapsed_seconds(self) -> float:
-        """How long it has taken."""
+        """The elapsed time."""
         return time.perf_counter() - self._start
 
     def add(self, result: Result) -> None:
-        """Count a seed; say at once if it failed."""
+        """Count a seed and report a failure immediately."""
         self.seeds += 1
         self.events += result.events
         self._busy_seconds += result.seconds
@@ -141,7 +140,7 @@ class Report:
             print(f"  replay: {command}\n  to minimize the run, add --shrink")
 
     def progress(self, total: int) -> None:
-        """Overwrite one line on a terminal; elsewhere say it each minute."""
+        """Show progress on one line of a terminal, or otherwise once a minute."""
         if sys.stderr.isatty():
             print(f"\r{self.seeds}/{total} seeds", end="", file=sys.stderr, flush=True)
         elif self.elapsed_seconds >= self._next_word:
@@ -149,7 +148,7 @@ class Report:
             self._next_word += _WORD_SECONDS
 
     def print(self) -> None:
-        """Say what was done."""
+        """Print the summary."""
         rate = self.events / self._busy_seconds if self._busy_seconds else 0.0
         print(
             f"{self.seeds} seeds, {self.events:,} events in {self.elapsed_seconds:.1f} s"
@@ -159,7 +158,7 @@ class Report:
         self._print_coverage()
 
     def _print_coverage(self) -> None:
-        """Say what the seeds have reached: each fault, and each message in each role."""
+        """Print the coverage of faults, and of message types by role."""
         shares = ", ".join(f"{name} {self._percent(name):.0f}" for name in _FAULTS)
         print(f"  in % of seeds: {shares}")
         if rare := self.rare():
@@ -177,13 +176,13 @@ class Report:
         return 100 * self._seeds_with[name] / max(1, self.seeds)
 
     def rare(self) -> list[str]:
-        """Return the faults, and what follows from them, that few seeds had."""
+        """Return the faults and effects that occurred in few seeds."""
         return [name for name in _FAULTS if self._percent(name) < _RARE_PERCENT]
 
     def unheard(self) -> list[str]:
-        """Return which messages no node was told in which role.
+        """Return the combinations of role and message type that never occurred.
 
-        None of them is impossible: a role passes, and a message may be late.
+        All combinations are possible, because roles change and messages can be late.
         """
         cells = [f"{role.value} {kind.__name__}" for role in RaftRole for kind in get_args(Body)]
         return [cell for cell in cells if not self._heard[cell]]
@@ -263,7 +262,7 @@ def _shrink(arguments: argparse.Namespace, workload: Workload | None) -> int:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run the command; return 1 if some rule did not hold."""
+    """Run the command and return 1 if an invariant was violated."""
     arguments = _arguments(argv)
     workload = load_workload(arguments.workload) if arguments.workload else None
     if arguments.seed is not None:

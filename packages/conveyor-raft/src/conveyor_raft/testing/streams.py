@@ -1,9 +1,9 @@
-"""A snapshot on its way from one simulated node to another, chunk by chunk.
+"""A chunked snapshot transfer between simulated nodes.
 
-The stream breaks when a chunk is lost, a link is cut, or either end dies; the next one for the same
-snapshot goes on where it broke. A chunk may arrive damaged. A late chunk of a broken stream may
-still arrive, between those of another. What has arrived whole is handed to the core when it is on
-the disk, and by then much may have changed.
+The stream breaks if a chunk is lost, the link is cut or either node dies. The next stream for the
+same snapshot resumes at that point. Chunks may be corrupted, and a late chunk of a broken stream
+may arrive during another stream. A complete snapshot reaches the core only after it is on disk, by
+which time the node's state may have changed.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _RARELY_EARLY = 0.5
 
 
 class SnapshotStream:
-    """One attempt. The bytes stand for the state, which is handed over if they arrive whole."""
+    """One transfer attempt. The state is delivered only if its bytes arrive intact."""
 
     def __init__(
         self, world: World, node: SimulatedNode, send: SnapshotSend, stored: StoredSnapshot
@@ -46,7 +46,7 @@ class SnapshotStream:
         self._ended = False
 
     def begin(self) -> None:
-        """Ask the peer how much of it is there, and send the rest."""
+        """Ask the peer for its offset and send the rest."""
         peer = self._peer
         if peer.down or peer.node_id in self._world.paused:
             self._end(delivered=False)
@@ -122,7 +122,7 @@ class SnapshotStream:
 
     @property
     def is_going(self) -> bool:
-        """Whether more of it may arrive."""
+        """Whether more chunks may arrive."""
         return not self._ended and self._node.life == self._life and not self._node.down
 
     def _end(self, *, delivered: bool) -> None:

@@ -1,11 +1,11 @@
-"""The faults of one seed: which there are, and how hard.
+"""Chooses the faults of one seed and their intensity.
 
-Swarm testing (Groce et al., ISSTA 2012): every seed leaves out some faults altogether, because a
-fault that is always there hides what only its absence allows. Each is off in four of ten seeds.
+This is swarm testing (Groce et al., ISSTA 2012): each fault is disabled in 40% of the seeds,
+because a constant fault masks bugs that need its absence.
 
-What a disk does is told as its storage tells it to the core: a write that was torn by a crash is
-gone as a whole; a damaged row takes all behind it away, a damaged snapshot the log that continues
-it, and either makes the node suspect.
+Disk faults are modeled as the storage reports them to the core. A torn write is lost entirely. A
+corrupted row loses all later entries, a corrupted snapshot loses the log after it, and both make
+the node suspect.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ _STREAM_MS = 4
 
 @dataclass(frozen=True, slots=True)
 class Knobs:
-    """Probabilities for each message; times in milliseconds; 0 where a fault is off.
+    """Fault settings. Probabilities are per message, times are in ms, and 0 disables.
 
-    `*_every_ms` are mean times between faults. `clock_permille` is each node's clock rate.
-    `uneven` links lose and delay more or less than others, and not the same in both directions; the
-    next chunk of a snapshot takes up to `stream_ms`; a full disk takes nothing for `disk_full_ms`.
-    `batching` lets several inputs share one `take`; `pipelined_writes` allows several writes on
-    their way to one disk; the disk of `slow_node` takes up to `slow_disk_ms` longer. Beside the
-    `nodes` that vote at first there are `spares`, of which so many are `learners` from the start.
+    `*_every_ms` are mean times between faults. `clock_permille` is each node's clock rate. With
+    `uneven`, loss and delay differ by link and direction. A snapshot chunk takes up to `stream_ms`,
+    and a full disk blocks writes for `disk_full_ms`. `batching` lets several inputs share one
+    `take`, and `pipelined_writes` allows several writes in flight. The disk of `slow_node` takes up
+    to `slow_disk_ms` longer. There are `nodes` initial voters and `spares` other nodes, of which
+    `learners` start as learners.
     """
 
     nodes: int = 3
@@ -75,7 +75,7 @@ class Knobs:
     read_every_ms: int = 0
 
     def conditions(self) -> dict[str, bool]:
-        """Say which faults are there all the time; the others strike, and are counted then."""
+        """Return the continuous faults. The others are counted when they occur."""
         return {
             "uneven_links": self.uneven,
             "reordering": self.reorder,
@@ -118,7 +118,7 @@ class Knobs:
 
 
 def draw_knobs(rng: random.Random) -> Knobs:
-    """Draw a cluster and its faults."""
+    """Choose a random cluster and its faults."""
 
     def swarm(values: tuple[T, ...], off: T) -> T:
         return off if rng.random() < 0.4 else rng.choice(values)

@@ -1,7 +1,6 @@
-"""The last events of a run, for who wants to see how a rule came to break.
+"""Keeps the last events of a run, for debugging a violation.
 
-Rules kept: nothing is put into words before somebody looks; a run that keeps no trace pays for one
-comparison.
+Events are formatted only on demand. A run without a trace pays for one comparison.
 """
 
 from __future__ import annotations
@@ -15,29 +14,29 @@ from conveyor_raft.testing.simulated_node import SimulatedNode
 from conveyor_raft.testing.wording import describe_message
 
 Event = tuple[int, int, Callable[..., Any], SimulatedNode | None, int, Any]
-"""Time, sequence number, what, where (None: in the world), in which life of it, with what."""
+"""Time, sequence number, action, node (None for the world), its `life`, and the argument."""
 
 
 class Trace:
-    """What happened last. `kept` is None unless somebody has asked for it."""
+    """The most recent events. `kept` is None until tracing is enabled."""
 
     __slots__ = ("kept",)
 
     def __init__(self) -> None:
-        """Begin without keeping anything."""
+        """Start with tracing disabled."""
         self.kept: deque[Event | tuple[int, str]] | None = None
 
     def keep(self, events: int) -> None:
-        """Remember the last events, from now on."""
+        """Enable tracing."""
         self.kept = deque(maxlen=events) if events else None
 
     def note(self, now: int, what: str) -> None:
-        """Have something stand among the events."""
+        """Add a remark to the trace."""
         if self.kept is not None:
             self.kept.append((now, what))
 
     def lines(self) -> Iterator[str]:
-        """Describe the remembered events, oldest first."""
+        """Describe the recorded events, oldest first."""
         for event in self.kept or ():
             if len(event) == 2:
                 yield f"{event[0]:>8} ms  ======  {event[1]}"
@@ -45,5 +44,5 @@ class Trace:
             time, _, handler, node, _, data = event
             what = handler.__name__.strip("_").replace("_", " ")
             details = describe_message(data) if isinstance(data, Message) else data or ""
-            assert node is not None  # what happens to the world is noted, not kept
+            assert node is not None  # World events are recorded as remarks.
             yield f"{time:>8} ms  node {node.node_id}  {what}  {details}"

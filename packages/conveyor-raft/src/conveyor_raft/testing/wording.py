@@ -1,4 +1,4 @@
-"""Messages and outputs in words, for transcripts and traces."""
+"""Formats messages and outputs for transcripts and traces."""
 
 from __future__ import annotations
 
@@ -40,17 +40,17 @@ _STANDINGS = {
 
 
 def describe_message(message: Message) -> str:
-    """Say who tells whom what, in which term."""
+    """Describe a message with its sender, recipient and term."""
     return f"{message.sender}->{message.to} {_describe_wire_body(message)}"
 
 
 def describe_wire(message: Message) -> str:
-    """Say what is told to whom."""
+    """Describe a message with its recipient."""
     return f"to {message.to}: {_describe_wire_body(message)}"
 
 
 def describe_output(node_id: int, out: Output) -> Iterator[str]:
-    """Say, line by line, what a core wants done."""
+    """Describe a core's output, line by line."""
     if out.soft is not None:
         role, leader_id, term = out.soft
         whom = f" of {leader_id}" if leader_id is not None and role is RaftRole.FOLLOWER else ""

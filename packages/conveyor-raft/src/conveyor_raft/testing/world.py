@@ -1,12 +1,11 @@
-"""One seed: a cluster of real cores under one clock and one source of chance.
+"""The simulation of one seed: real cores with a simulated clock and random source.
 
-Everything happens in one priority queue; the cores are given the time and the chance, so a seed is
-a run, bit for bit, on any machine and under any PYTHONHASHSEED. Each event is one input to one
-core, followed (unless the seed says that inputs are batched) by one `take`; the invariants are
-checked after each.
+All events run from one priority queue, so a seed reproduces its run exactly on any machine and with
+any PYTHONHASHSEED. Each event is one input to one core, followed by a `take` unless inputs are
+batched. The invariants are checked after each event.
 
-A run has two phases. Under faults, anything may be lost but no rule may break. Then everything
-heals, and the cluster must come to rest (`settling`).
+A run has two phases. During the first, faults are injected and only safety is required. Then the
+faults are healed and the cluster must converge (`settling`).
 """
 
 from __future__ import annotations
@@ -42,36 +41,36 @@ from conveyor_raft.testing.trace import Event, Trace
 from conveyor_raft.testing.workload import KeyValueWorkload, Workload
 
 _RARE = frozenset((NotMember, ReadReply, TermNotice, TimeoutNow))
-_ANY_LIFE = 0  # a message may arrive after its receiver was restarted
+_ANY_LIFE = 0  # A message may arrive after its receiver has restarted.
 
 NodeHandler = Callable[[SimulatedNode, Any], bool]
-"""Performs an event; tells whether the core was given an input."""
+"""Performs an event and returns whether the core received an input."""
 WorldHandler = Callable[[], None]
 
 
 class Proposers(Protocol):
-    """Who proposes and reads, and wants to hear what came of it."""
+    """The callbacks through which clients receive outcomes."""
 
     def on_finished(self, token: int, outcome: Outcome) -> None:
-        """A proposal has ended."""
+        """Handle the outcome of a proposal."""
 
     def on_read(self, node: SimulatedNode, token: int, outcome: ReadOutcome) -> None:
-        """A read may run on the node now, or never."""
+        """Handle the outcome of a read."""
 
     def on_crash(self, node: SimulatedNode) -> None:
-        """The proposals of a node ended with it."""
+        """Fail the proposals of a crashed node."""
 
     def at_the_end(self) -> None:
-        """The run is over."""
+        """Run the final checks."""
 
 
 class World:
-    """A seed being run. `events` counts inputs to cores; `digest` is a hash of what happened."""
+    """A running seed. `events` counts core inputs, and `digest` hashes the run."""
 
     def __init__(
         self, seed: int, workload: Workload | None = None, without: Without | None = None
     ) -> None:
-        """Draw the cluster and its faults, without some of them."""
+        """Create the cluster and its faults, minus any omissions."""
         self.seed = seed
         self.rng = random.Random(seed)
         self.without = without or Without()
@@ -91,7 +90,7 @@ class World:
         }
         self.invariants = Invariants(self.nodes, self.knobs.options)
         self.paused: dict[int, list[Event]] = {}
-        self.streams: dict[int, SnapshotStream] = {}  # the last one to each node
+        self.streams: dict[int, SnapshotStream] = {}  # The latest stream to each node.
         self.full_until: dict[int, int] = {}
         self._queue: list[Event] = []
         self._sequence = 0
@@ -105,14 +104,14 @@ class World:
         for node in self.nodes.values():
             self._schedule_timer(node)
 
-    # ------------------------------------------------------------------ chance and script
+    # ------------------------------------------------------------------ randomness
 
     def chance(self, name: str) -> random.Random:
-        """Return a source of chance that nothing else disturbs."""
+        """Return an independent random stream."""
         return Chance.named(self.seed, name)
 
     def begins(self, name: str, number: int) -> bool:
-        """Whether the n-th of these events is part of the run; it is written down if so."""
+        """Return whether the n-th event of this kind is included, and record it if so."""
         if (name, number) in self.without.events:
             return False
         self.happened.append((name, number))
@@ -123,23 +122,23 @@ class World:
     # ------------------------------------------------------------------ the queue
 
     def at(self, delay: int, handler: WorldHandler) -> None:
-        """Have something happen to the world."""
+        """Schedule a global event."""
         self._sequence += 1
         event = (self.now + delay, self._sequence, handler, None, _ANY_LIFE, None)
         heapq.heappush(self._queue, event)
 
     def at_node(self, delay: int, handler: NodeHandler, node: SimulatedNode, data: Any) -> None:
-        """Have something happen to a node, unless it dies first."""
+        """Schedule an event on a node. It is dropped if the node dies first."""
         self._sequence += 1
         event = (self.now + delay, self._sequence, handler, node, node.life, data)
         heapq.heappush(self._queue, event)
 
     def soon(self, mean: int) -> int:
-        """Draw a time."""
+        """Return a random delay."""
         return 1 + int(self.rng.random() * 2 * mean)
 
     def step(self) -> None:
-        """Let the next event happen, and check the node that it happened to."""
+        """Run the next event and check the affected node."""
         event = heapq.heappop(self._queue)
         self.now, sequence, handler, node, life, data = event
         if node is None:
@@ -162,7 +161,7 @@ class World:
                 self.promises.check_leases(node)
 
     def resume(self, node: SimulatedNode) -> None:
-        """Let a paused node go on with what has piled up."""
+        """Resume a paused node with its queued events."""
         for event in self.paused.pop(node.node_id, ()):
             _, _, handler, _, _, data = event
             self.at_node(0, handler, node, data)
@@ -175,7 +174,7 @@ class World:
             self.invariants.after_event(node)
 
     def revive_later(self, node: SimulatedNode) -> None:
-        """Restart a node after a time, unless somebody else does it before."""
+        """Restart a node after a delay, unless it has been restarted by then."""
         life = node.life
 
         def restart() -> None:
@@ -185,7 +184,7 @@ class World:
         self.at(self.soon(self.knobs.down_ms), restart)
 
     def end(self, node: SimulatedNode, life: int) -> None:
-        """Kill a node in this life of it, and restart it after a time."""
+        """Kill this run of a node and schedule its restart."""
         if node.life == life and not node.down:
             self.kill(node)
             self.revive_later(node)
@@ -198,7 +197,7 @@ class World:
         self.invariants.on_wipe(node)
 
     def kill(self, node: SimulatedNode) -> None:
-        """End a node's process; what was on its way to the disk is lost, or a part of it."""
+        """Kill a node, losing some or all of its pending writes."""
         self.count_core(node)
         node.crash(self.rng.randint(0, len(node.disk.pending)))
         self.invariants.outcomes.on_crash(node)
@@ -210,18 +209,18 @@ class World:
         self._timer_at.pop(node.node_id, None)
 
     def count_core(self, node: SimulatedNode) -> None:
-        """Add a core's own counters to the account of the run."""
+        """Add a core's counters to those of the run."""
         for key, value in node.core.statistics().items():
             self.counts[f"core_{key}"] += value
 
     # ------------------------------------------------------------------ the driver
 
     def local(self, node: SimulatedNode) -> int:
-        """Return a node's own time."""
+        """Return a node's local time."""
         return self.now * self._rate[node.node_id] // 1000
 
     def after_input(self, node: SimulatedNode) -> bool:
-        """Take what the core wants done, now or together with what comes next."""
+        """Take the core's output, now or batched with later inputs."""
         if not self.knobs.batching or self.rng.random() < 0.5:
             self._perform(node)
         elif node.node_id not in self._take_due:
@@ -283,7 +282,7 @@ class World:
                 heapq.heappush(queue, event)
 
     def _schedule_timer(self, node: SimulatedNode) -> None:
-        """Have the node wake at its deadline; a timer that turns out early is set again then."""
+        """Wake the node at its deadline. A timer that fires early is rescheduled."""
         deadline, node_id = node.core.next_deadline, node.node_id
         if deadline is None or (node_id in self._timer_at and self._timer_for[node_id] == deadline):
             return
@@ -294,7 +293,7 @@ class World:
             self.at_node(at - self.now, self._timer, node, at)
 
     def disk_ms(self, node: SimulatedNode) -> int:
-        """Draw how long a node's disk takes."""
+        """Return a random write latency for a node's disk."""
         knobs = self.knobs
         longest = knobs.disk_ms + (knobs.slow_disk_ms if node.node_id == knobs.slow_node else 0)
         return 1 + int(self.rng.random() * longest)
@@ -372,14 +371,14 @@ class World:
         return self.after_input(node)
 
     def snapshot_sent(self, node: SimulatedNode, data: tuple[SnapshotSend, bool]) -> bool:
-        """Tell the sender how a stream has ended."""
+        """Report the outcome of a stream to its sender."""
         send, delivered = data
         node.core.tick(self.local(node))
         node.core.on_snapshot_sent(send.peer, send.session, delivered=delivered)
         return self.after_input(node)
 
     def receive_snapshot(self, peer: SimulatedNode, send: SnapshotSend, state: Any) -> None:
-        """Hand over a snapshot that arrived whole."""
+        """Deliver a complete snapshot."""
         peer.core.tick(self.local(peer))
         self.heard[peer.core.role._value_, type(send.message.body)] += 1
         if peer.receive_snapshot(send.message, state):

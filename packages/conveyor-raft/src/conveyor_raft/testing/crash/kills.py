@@ -1,8 +1,7 @@
-"""Real processes that are killed (SIGKILL) in front of their n-th operation on the disk.
+"""Kills real processes with SIGKILL just before their n-th file operation.
 
-What is tried: a child lives a plan and reports each acknowledged step through a pipe; it kills
-itself in front of one operation, which falls between any two statements sooner or later; the parent
-opens what is left.
+A child process runs a plan and reports each acknowledged step through a pipe. It kills itself
+before the chosen operation, and the parent checks the files that remain.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ _NUMBER = struct.Struct("<I")
 
 
 def run_kills(seed: int, points: int, scratch: Path, keep: Path, storage: str) -> Report:
-    """Kill a process at so many places, evenly spread over its life. Only without other threads."""
+    """Kill a process at evenly spaced operations. No other threads may be running."""
     report = Report()
     make = find_storage(storage)
     steps = make_plan(seed, PLAN_LENGTH)
@@ -50,7 +49,7 @@ def run_kills(seed: int, points: int, scratch: Path, keep: Path, storage: str) -
 
 
 def in_child(work: Callable[[Callable[[int], None]], None]) -> int:
-    """Run work in a child until it dies; return the last number that it told."""
+    """Run work in a child until it dies, and return the last number that it sent."""
     reading, writing = os.pipe()
     child = os.fork()
     if not child:
@@ -68,12 +67,12 @@ def in_child(work: Callable[[Callable[[int], None]], None]) -> int:
 
 
 def tell(pipe: int, number: int) -> None:
-    """Tell a number through a pipe."""
+    """Send a number through a pipe."""
     os.write(pipe, _NUMBER.pack(number))
 
 
 def last_told(pipe: int) -> int:
-    """Return the last number that came through a pipe, when its other end is closed."""
+    """Read a pipe until it is closed, and return the last number."""
     told = b""
     while data := os.read(pipe, 4096):
         told += data

@@ -1,4 +1,4 @@
-"""Living a plan with a real storage while everything that it asks of the disk is recorded."""
+"""Runs a plan on a real storage and records all its file operations."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ DATA = "data"
 
 
 class CarelessStorage(SQLiteLogStorage):
-    """Flushes at checkpoints only (`synchronous=NORMAL`): the harness must find out."""
+    """A storage with `synchronous=NORMAL`, whose losses the harness must detect."""
 
     pragmas = tuple(
         ("synchronous", "NORMAL", 1) if name == "synchronous" else (name, value, expected)
@@ -42,7 +42,7 @@ def states_of(steps: Sequence[Step]) -> list[State]:
 async def live(
     make: MakeStorage, root: Path, steps: Sequence[Step], acknowledge: Callable[[int], None]
 ) -> None:
-    """Perform all steps and tell of each one that was acknowledged; end in good order."""
+    """Run all steps, report each acknowledged one, and close the storage."""
     storage = await _open(make, root)
     try:
         for number, step in enumerate(steps, 1):
@@ -57,7 +57,7 @@ async def live(
 async def record(
     make: MakeStorage, root: Path, steps: Sequence[Step], before: Before | None = None
 ) -> Recorder:
-    """Live in an empty directory, and return what was asked of the disk."""
+    """Run a plan in an empty directory and return the recorded operations."""
     await asyncio.to_thread(root.mkdir, parents=True, exist_ok=True)
     with recording(root, before) as recorder:
         await live(make, root, steps, recorder.mark)

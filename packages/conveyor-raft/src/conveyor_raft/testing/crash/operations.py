@@ -1,16 +1,14 @@
-"""What a process asks of its file system, one by one, and the disk that may remember it.
+"""File operations, and a model of the disk states that a crash can leave.
 
-What for: a crash keeps what was flushed and any part of the rest, sector by sector. From the
-recorded operations the `Disk` knows at every moment which states it may be found in afterwards, and
-`crash` picks one of them.
+A crash keeps all flushed data and any subset of the rest. `Disk` derives the possible states from
+the recorded operations, and `crash` picks one.
 
-Rules kept: data is durable after a flush of its file, a name after a flush of its directory, and
-not earlier; of everything else any subset may be there, in units of one sector and one change of a
-directory; a sector holds one of the contents that it was given since the last flush; what lies
-between the old end of a file and a sector that made it longer reads as zeros. This is stricter than
-the journaling file systems that exist.
+Data is durable only after its file is flushed, and a name only after its directory is flushed.
+Unflushed changes survive independently, by sector and by directory change. A sector holds any one
+of the contents written since the last flush. The gap between a file's old end and a surviving later
+sector reads as zeros. This model is harsher than real journaling file systems.
 
-Theory: Pillai et al., "All File Systems Are Not Created Equal" (OSDI 2014).
+See Pillai et al., "All File Systems Are Not Created Equal" (OSDI 2014).
 """
 
 from __future__ import annotations
@@ -45,39 +43,39 @@ class WriteBytes(NamedTuple):
 
 
 class Cut(NamedTuple):
-    """A file has this size now."""
+    """A change of a file's size."""
 
     path: str
     size: int
 
 
 class Flush(NamedTuple):
-    """The file's content is to be durable."""
+    """A flush of a file's content."""
 
     path: str
 
 
 class FlushDirectory(NamedTuple):
-    """The directory's names are to be durable."""
+    """A flush of a directory's entries."""
 
     path: str
 
 
 class Rename(NamedTuple):
-    """Another name within the same directory."""
+    """A rename within one directory."""
 
     path: str
     to: str
 
 
 class Remove(NamedTuple):
-    """A file or an empty directory goes."""
+    """The removal of a file or an empty directory."""
 
     path: str
 
 
 class Mark(NamedTuple):
-    """Not an operation: the storage has acknowledged this many steps."""
+    """A marker that records how many steps the storage has acknowledged."""
 
     steps: int
 
@@ -108,7 +106,7 @@ Image = dict[str, bytes | None]
 
 
 class Disk:
-    """What a disk may hold. Paths are relative to its root."""
+    """The possible contents of a disk. Paths are relative to its root."""
 
     def __init__(self, image: Image | None = None) -> None:
         self._nodes: dict[int, _Node] = {_ROOT: _Folder()}
@@ -122,7 +120,7 @@ class Disk:
                 _settle(node)
 
     def apply(self, operation: Operation) -> None:
-        """Do what the process asked for."""
+        """Apply one operation."""
         match operation:
             case Create(path) | MakeDirectory(path):
                 number = max(self._nodes) + 1
@@ -151,7 +149,7 @@ class Disk:
                 pass
 
     def now(self) -> Image:
-        """Return what a process that goes on would see, or one that was killed leaves behind."""
+        """Return the state that a running process sees, or that a killed one leaves."""
         return dict(self._walk(_ROOT, "", lambda folder: folder.names, lambda f: bytes(f.content)))
 
     def crash(self, chance: random.Random) -> Image:
@@ -184,7 +182,7 @@ class Disk:
                 yield from self._walk(child, f"{prefix}{name}/", names, content)
 
     def _name(self, *changes: tuple[str, int | None]) -> None:
-        """Change the names of one directory in one step."""
+        """Change the entries of one directory atomically."""
         parent = changes[0][0].rpartition("/")[0]
         folder = self._folder(parent)
         step = tuple((path.rpartition("/")[2], number) for path, number in changes)
@@ -211,7 +209,7 @@ class Disk:
 
 
 Pick = Callable[[], bool]
-"""Whether one more thing that was not flushed is there."""
+"""Decide whether an unflushed change survives."""
 
 
 def _chancy(share: float) -> Callable[[random.Random], Pick]:
@@ -260,7 +258,7 @@ def _some_bytes(file: _File, pick: Pick) -> bytes:
             continue
         start, data = change.offset, memoryview(change.data)
         while data:
-            # A sector goes to the disk whole: what is picked is its part of this write.
+            # Sectors are written atomically, so pick a sector's whole part of this write.
             room = SECTOR_BYTES - start % SECTOR_BYTES
             if pick():
                 content.extend(bytes(max(0, start - len(content))))

@@ -1,9 +1,8 @@
-"""A life of a storage, step by step, and the state after each step; all of it from one seed.
+"""Generates a sequence of storage operations and the expected state after each.
 
-What for: who looks at a disk after a crash must know what was acknowledged. The steps are those of
-a Raft node, in an order that a node could ask for: votes, entries in frames of all sizes, cuts of
-what was not committed, snapshots taken and installed, compaction, maintenance, and ends and new
-starts of the process.
+A crash check needs to know what was acknowledged. A seed determines steps in an order that a Raft
+node could produce: votes, frames of all sizes, truncation of uncommitted entries, local and
+installed snapshots, compaction, maintenance and restarts.
 """
 
 from __future__ import annotations
@@ -39,9 +38,9 @@ _NOTHING = HardState(Term(0), None)
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """What a storage must return: `entries` maps an index to its term and its payload's CRC.
+    """The expected state. `entries` maps an index to its term and payload CRC.
 
-    Entries at or below the snapshot's index may be there or not.
+    Entries at or below the snapshot's index are optional.
     """
 
     cluster_id: ClusterId | None = None
@@ -60,7 +59,7 @@ Act = Callable[[LogStorage], Awaitable[object]]
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """`act` is what is asked of the storage; `restarts`: it ends, and a new process opens it."""
+    """One step: `act` operates on the storage, and `restarts` reopens it afterward."""
 
     name: str
     state: State
@@ -69,13 +68,13 @@ class Step:
 
 
 def state_of(stored: Stored) -> State:
-    """Return what a storage says at its start."""
+    """Return the state that a storage reports when it is opened."""
     loaded = stored.loaded
     return State(stored.cluster_id, loaded.hard_state, loaded.snapshot, _entries(loaded.frames))
 
 
 def make_plan(seed: int, length: int) -> list[Step]:
-    """Return a life of so many steps."""
+    """Return a plan with the given number of steps."""
     return list(_Planner(random.Random(seed)).steps(length))
 
 
@@ -87,7 +86,7 @@ class _Planner:
         self._clock = 1000
 
     def steps(self, length: int) -> list[Step]:
-        """Return a founding, and a life after it."""
+        """Return the step that forms the cluster, followed by random steps."""
         steps = [self._found()]
         kinds = [
             (self._append, 12),
@@ -123,7 +122,7 @@ class _Planner:
         return self._write("vote", *frames, hard_state=HardState(term, voted))
 
     def _replace(self) -> Step | None:
-        """Another leader's entries take the place of some that were not committed."""
+        """Replace uncommitted entries with those of another leader."""
         last = self._state.last_index
         if last <= self._committed + 1 or last not in self._state.entries:
             return None
@@ -219,4 +218,4 @@ def _entries(frames: object) -> dict[int, tuple[int, int]]:
 
 
 NEW = State()
-"""What an empty storage says."""
+"""The state of an empty storage."""

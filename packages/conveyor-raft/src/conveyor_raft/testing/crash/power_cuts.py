@@ -1,10 +1,10 @@
-"""Real power cuts: an ext4 file system on a loop device that is shut down under a running process.
+"""Power cuts of a real ext4 file system on a loop device.
 
-What is tried: a child lives a plan on the file system; at a random moment the kernel is told to
-stop it without writing anything back (`FS_IOC_SHUTDOWN`, as xfstests do), the child is killed, and
-the file system is mounted again, which replays its journal, as after a power cut.
+A child process runs a plan. At a random moment, the file system is shut down without writeback
+(`FS_IOC_SHUTDOWN`, as in xfstests) and the child is killed. Remounting then replays the journal, as
+after a power cut.
 
-It needs Linux, root, a loop device and `mkfs.ext4`; where something is missing, `obstacle` says so.
+This needs Linux, root, a loop device and `mkfs.ext4`. `obstacle` reports what is missing.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _HELD_SECONDS_MAX = 30.0
 
 
 def obstacle() -> str:
-    """Return why real power cuts cannot be made here; empty if they can."""
+    """Return why power cuts are unavailable on this machine, or an empty string."""
     if os.geteuid() != 0:
         return "mounting a file system needs root"
     missing = [
@@ -55,7 +55,7 @@ def obstacle() -> str:
 
 
 def run_power_cuts(seed: int, cuts: int, scratch: Path, keep: Path, storage: str) -> Report:
-    """Cut the power so often. What cannot be done here is noted as skipped."""
+    """Run the power cuts, or report them as skipped if they are unavailable."""
     report = Report()
     reason = obstacle()
     if not reason:
@@ -71,7 +71,7 @@ def run_power_cuts(seed: int, cuts: int, scratch: Path, keep: Path, storage: str
 
 
 def _self_test(mounted: Mounted, report: Report, seed: int, storage: str) -> None:
-    """Cut a storage off that does not flush, until that is found out."""
+    """Cut the power to a storage that does not flush, until a loss is detected."""
     careless = "conveyor_raft.testing.crash.lives:CarelessStorage"
     for number in range(_SELF_TEST_CUTS_MAX):
         _, judgement = _cut(mounted, seed + number, careless, storage)
@@ -92,7 +92,7 @@ def _cut_often(
 
 
 def _cut(mounted: Mounted, seed: int, lived: str, judged: str) -> tuple[Case, Judgement]:
-    """Live with one storage, cut the power, and judge with another, or the same."""
+    """Run one storage, cut the power, and check with the same or another storage."""
     root = mounted.path / "run"
     shutil.rmtree(root, ignore_errors=True)
     root.mkdir()
@@ -128,18 +128,18 @@ def _live_and_cut(
 
 
 class Mounted:
-    """The file system in a file."""
+    """A file system in an image file."""
 
     def __init__(self, image: Path, path: Path) -> None:
         self._image = image
         self.path = path
 
     def mount(self) -> None:
-        """Mount it."""
+        """Mount the file system."""
         _run("mount", "-o", "loop", str(self._image), str(self.path))
 
     def shut_down(self) -> None:
-        """Stop it as a power cut would."""
+        """Shut the file system down as a power cut would."""
         handle = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY)
         try:
             fcntl.ioctl(handle, _FS_IOC_SHUTDOWN, _WITHOUT_WRITING)
@@ -147,13 +147,13 @@ class Mounted:
             os.close(handle)
 
     def mount_again(self) -> None:
-        """Mount it as after a restart.
+        """Remount the file system as after a reboot.
 
-        A program in a mount namespace of its own that has just begun keeps the old mount alive, and
-        whoever mounts the same file then gets that one, still shut down.
+        A process that has just started in its own mount namespace keeps the old mount alive.
+        Mounting the same file then returns that mount, which is still shut down.
 
         Raises:
-            OSError: it is kept for too long.
+            OSError: The old mount stays alive for too long.
         """
         until = time.monotonic() + _HELD_SECONDS_MAX
         while True:
@@ -168,7 +168,7 @@ class Mounted:
             time.sleep(0.1)
 
     def unmount(self) -> None:
-        """Unmount it as soon as nobody uses it."""
+        """Unmount the file system as soon as it is unused."""
         for _ in range(50):
             with contextlib.suppress(subprocess.CalledProcessError):
                 _run("umount", str(self.path))
@@ -179,7 +179,7 @@ class Mounted:
 
 @contextlib.contextmanager
 def file_system(scratch: Path) -> Iterator[Mounted]:
-    """Make an empty one in a folder, and have it mounted there."""
+    """Create and mount an empty file system in a directory."""
     image, path = scratch / "disk.img", scratch / "disk"
     path.mkdir()
     with image.open("wb") as file:

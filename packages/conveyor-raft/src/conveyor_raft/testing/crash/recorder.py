@@ -1,12 +1,10 @@
-"""Everything that a storage asks of the file system, in order, with a place to interfere.
+"""Records a storage's file operations in order, with a hook for fault injection.
 
-How: while a recording runs, the functions of `os` that change files, `open` for writing, and the
-file functions of SQLite (`sqlite_calls`) are replaced by ones that note what is asked and then do
-it. The code under test runs as it is, on real files.
+During a recording, the functions of `os` that change files, `open` for writing, and SQLite's file
+functions (`sqlite_calls`) are wrapped. The code under test runs unchanged on real files.
 
-Rules kept: only what lies in the watched directory is noted; one operation at a time, in the order
-in which it was really done; `before` sees each one first and may raise OSError in its place, or end
-the process.
+Only operations in the watched directory are recorded, one at a time and in execution order. The
+`before` hook sees each one first and may raise `OSError` or kill the process.
 """
 
 from __future__ import annotations
@@ -49,21 +47,21 @@ class Recorder:
     ) -> None:
         self.operations: list[Operation] = []
         self.count = 0
-        """How many operations there were, marks left out."""
+        """The number of operations, excluding marks."""
         self._root = str(directory.resolve()) + "/"
         self._before = before
         self._acknowledge = acknowledge
         self._lock = threading.RLock()
 
     def mark(self, steps: int) -> None:
-        """Note that this many steps were acknowledged."""
+        """Record how many steps have been acknowledged."""
         with self._lock:
             self.operations.append(Mark(steps))
             if self._acknowledge is not None:
                 self._acknowledge(steps)
 
     def perform(self, operation: Operation, call: Callable[[], Any]) -> Any:
-        """Note an operation and do it, if it concerns the directory."""
+        """Perform an operation, and record it if it is in the watched directory."""
         assert not isinstance(operation, Mark)
         path = os.path.realpath(operation.path) + "/"
         if not path.startswith(self._root):
@@ -82,7 +80,7 @@ class Recorder:
 
 
 def _name(path: Any, directory: int | None = None) -> str:
-    """Return the path that a call names, by a file number if need be."""
+    """Return the path of a call, resolving a file descriptor if necessary."""
     if isinstance(path, int):
         return str(Path(f"/proc/self/fd/{path}").readlink())
     if directory is not None:
@@ -91,7 +89,7 @@ def _name(path: Any, directory: int | None = None) -> str:
 
 
 class _Calls:
-    """The functions that stand in for those of `os` and `io`."""
+    """Replacements for the functions of `os` and `io`."""
 
     def __init__(self, recorder: Recorder) -> None:
         self._do = recorder.perform
@@ -112,7 +110,7 @@ class _Calls:
         self._io_open = io.open
 
     def open(self, path: Any, flags: int, *rest: Any, **options: Any) -> int:
-        """Open; a file that was not there is made."""
+        """Open a file and record its creation if it is new."""
         name = _name(path, options.get("dir_fd"))
 
         def call() -> int:
@@ -146,7 +144,7 @@ class _Calls:
         self._do(Cut(_name(file), size), lambda: self._os["ftruncate"](file, size))
 
     def rename(self, old: Any, new: Any, **options: Any) -> None:
-        """Give a file or directory another name."""
+        """Rename a file or directory."""
         operation = Rename(_name(old), _name(new))
         self._do(operation, lambda: self._os["rename"](old, new, **options))
 
@@ -168,7 +166,7 @@ class _Calls:
         self._do(Remove(name), lambda: self._os["rmdir"](path, dir_fd=dir_fd))
 
     def io_open(self, file: Any, mode: str = "r", *rest: Any, **options: Any) -> Any:
-        """Open as `open` does; what is written to a file of bytes is seen."""
+        """Open a file like `open`, recording binary writes."""
         if mode not in {"wb", "xb"} or isinstance(file, int):
             return self._io_open(file, mode, *rest, **options)
         path = _name(file)
@@ -179,7 +177,7 @@ class _Calls:
 
 
 class _SeenFile(io.FileIO):
-    """A file whose writes are noted."""
+    """A file whose writes are recorded."""
 
     def __init__(self, path: str, mode: str, perform: Callable[..., Any]) -> None:
         super().__init__(path, mode)
@@ -187,7 +185,7 @@ class _SeenFile(io.FileIO):
         self._perform = perform
 
     def write(self, data: Any) -> int:
-        """Write, and note it."""
+        """Write data and record the write."""
         operation = WriteBytes(self._seen_path, self.tell(), bytes(data))
         return int(self._perform(operation, lambda: super(_SeenFile, self).write(data)))
 
@@ -198,7 +196,7 @@ def recording(
     before: Before | None = None,
     acknowledge: Callable[[int], None] | None = None,
 ) -> Iterator[Recorder]:
-    """Record what is done to a directory, which must exist; `acknowledge` hears of each mark."""
+    """Record operations in an existing directory. `acknowledge` receives each mark."""
     recorder = Recorder(directory, before, acknowledge)
     calls = _Calls(recorder)
     with contextlib.ExitStack() as stack:

@@ -1,4 +1,4 @@
-"""What a run of the crash harness has found, and the failures it keeps for a replay."""
+"""The results of a crash test run, including failures saved for replay."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ _CASE = "case.json"
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """One disk as it was found: of which life, after how many acknowledged steps.
+    """One tested disk, identified by its plan and its number of acknowledged steps.
 
-    `kind` is "crash" for what a crash left, "damage" for what was damaged at rest.
+    `kind` is "crash" for a crash image and "damage" for damaged files.
     """
 
     kind: str
@@ -39,11 +39,11 @@ class Report:
     skipped: dict[str, str] = field(default_factory=dict)
 
     def count(self, part: str, verdict: str, number: int = 1) -> None:
-        """Count one thing that was tried."""
+        """Count one verdict."""
         self.counts[f"{part}: {verdict}"] += number
 
     def fail(self, case: Case, judgement: Judgement, image: Image, keep: Path) -> None:
-        """Note a failure, and keep its disk for a replay."""
+        """Record a failure and save its disk for replay."""
         folder = keep / f"{case.kind}-{case.seed}-{len(self.failures)}-{case.what[:40]}".replace(
             " ", "-"
         ).replace("/", "-")
@@ -62,13 +62,13 @@ class Report:
             (folder / _CASE).write_text(json.dumps(case_fields(case)))
 
     def add(self, other: Report) -> None:
-        """Take in what another process has found."""
+        """Merge the report of another process."""
         self.counts.update(other.counts)
         self.failures.extend(other.failures)
         self.skipped.update(other.skipped)
 
     def total(self, part: str, *verdicts: str) -> int:
-        """Return how often a part, or parts whose names begin so, came to one of the verdicts."""
+        """Count the given verdicts in the parts whose names start with a prefix."""
         return sum(
             number
             for name, number in self.counts.items()
@@ -82,5 +82,5 @@ def case_fields(case: Case) -> dict[str, Any]:
 
 
 def read_case(folder: Path) -> tuple[Case, Path]:
-    """Return a kept case, and where its disk is."""
+    """Return a saved case and the path of its disk."""
     return Case(**json.loads((folder / _CASE).read_text())), folder / "disk"

@@ -1,14 +1,12 @@
-"""What the SQLite of this Python asks of the file system, seen and, if wished, refused.
+"""Intercepts the file operations of this interpreter's SQLite.
 
-How: SQLite reaches files through a table of functions (its VFS). A copy of the default table is
-registered whose `xOpen` puts four functions of ours into the table of each file that is opened:
-`xWrite`, `xTruncate`, `xSync` and `xClose`. Everything else stays SQLite's own, and so does the
-library itself: it is the one that `sqlite3` is linked to, reached by ctypes, and the code under
-test is not changed at all.
+SQLite accesses files through a function table, its VFS. This module registers a copy of the default
+VFS whose `xOpen` replaces `xWrite`, `xTruncate`, `xSync` and `xClose` for each opened file. It uses
+ctypes on the library that `sqlite3` is linked to, so the code under test is unchanged.
 
-Rules kept: if this Python's SQLite cannot be reached that way, that is said, instead of recording
-nothing; the first flush of a write-ahead log also flushes its directory, which SQLite does within
-the call (`unixSync`).
+If that library is not accessible, an error is raised instead of recording nothing. The first flush
+of a write-ahead log also counts as a flush of its directory, because SQLite does both in
+`unixSync`.
 """
 
 from __future__ import annotations
@@ -38,13 +36,13 @@ _OK, _FULL = 0, 13
 _IOERR_WRITE, _IOERR_FSYNC, _IOERR_TRUNCATE = 778, 1034, 1546
 
 Perform = Callable[[Operation, Callable[[], int]], int]
-"""Record an operation and have it performed; raise OSError instead to refuse it."""
+"""Records and performs an operation, or raises `OSError` to fail it."""
 
 _Close = CFUNCTYPE(c_int, c_void_p)
 _Write = CFUNCTYPE(c_int, c_void_p, c_void_p, c_int, c_int64)
 _Truncate = CFUNCTYPE(c_int, c_void_p, c_int64)
 _Sync = CFUNCTYPE(c_int, c_void_p, c_int)
-# The name as an address: SQLite keeps it, and looks behind it, so it must stay SQLite's own memory.
+# Pass the name as an address: SQLite keeps the pointer and reads past the end of the name.
 _Open = CFUNCTYPE(c_int, c_void_p, c_void_p, c_void_p, c_int, POINTER(c_int))
 _Delete = CFUNCTYPE(c_int, c_void_p, c_char_p, c_int)
 
@@ -76,11 +74,11 @@ class _Vfs(Structure):
 
 
 class UnreachableError(RuntimeError):
-    """The SQLite of this Python cannot be watched."""
+    """The file operations of this interpreter's SQLite cannot be intercepted."""
 
 
 def _library() -> ctypes.CDLL:
-    """Return the very library that `sqlite3` uses."""
+    """Return the library that `sqlite3` is linked to."""
     for name in (getattr(_sqlite3, "__file__", None), None):
         with contextlib.suppress(OSError, AttributeError):
             library = ctypes.CDLL(name)
@@ -94,7 +92,7 @@ def _library() -> ctypes.CDLL:
 
 
 class _Watch:
-    """The registered table, and what is known about the files that are open through it."""
+    """The registered VFS and the state of its open files."""
 
     def __init__(self, perform: Perform) -> None:
         self._perform = perform
@@ -128,11 +126,11 @@ class _Watch:
         self._library.sqlite3_vfs_unregister(ctypes.byref(self._vfs))
 
     def _asked(self, operation: Operation, refusal: int, call: Callable[[], int]) -> int:
-        """Perform an operation, or answer as SQLite does when the system refuses it."""
+        """Perform an operation, or return SQLite's error code if it fails."""
         try:
             return self._perform(operation, call)
         except OSError as error:
-            full = error.errno == errno.ENOSPC and refusal == _IOERR_WRITE  # not so of a quota
+            full = error.errno == errno.ENOSPC and refusal == _IOERR_WRITE  # Excludes quota errors.
             return _FULL if full else refusal
 
     def _on_open(
@@ -204,10 +202,10 @@ class _Watch:
 
 @contextlib.contextmanager
 def watched(perform: Perform) -> Iterator[None]:
-    """Let every file that SQLite opens meanwhile be watched; close them before the end.
+    """Intercept the files that SQLite opens in this context. Close them before it ends.
 
     Raises:
-        UnreachableError: this Python's SQLite cannot be watched.
+        UnreachableError: This interpreter's SQLite cannot be intercepted.
     """
     watch = _Watch(perform)
     watch.begin()

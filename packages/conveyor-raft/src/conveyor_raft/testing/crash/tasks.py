@@ -1,4 +1,4 @@
-"""The parts of a run, cut into lives that processes can live beside each other."""
+"""Splits the parts of a crash test into tasks that run in parallel."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ QUICK = {"self-test": (1, 60), "images": (20, 100), "damage": (6, 120), "faults"
 QUICK |= {"kills": (2, 30), "power": (1, 8)}
 FULL = {"self-test": (4, 100), "images": (140, 150), "damage": (60, 240), "faults": (8, 60)}
 FULL |= {"kills": (8, 60), "power": (1, 100)}
-"""How many lives, and how much in each."""
+"""The number of runs of each part and the number of checks in each run."""
 
 
 @dataclass(frozen=True, slots=True)
 class Task:
-    """One life of one part."""
+    """One run of one part."""
 
     part: str
     seed: int
@@ -35,8 +35,8 @@ class Task:
 
 
 def perform(task: Task) -> Report:
-    """Do one task, in a process of its own."""
-    memory = Path("/dev/shm")  # noqa: S108 - where flushing is quick; a fresh folder is made there
+    """Run one task in a worker process."""
+    memory = Path("/dev/shm")  # noqa: S108 - flushes are fast there, and we use a new directory
     scratch = Path(tempfile.mkdtemp(prefix="crash-", dir=memory if memory.is_dir() else None))
     keep = Path(task.keep)
     where = (task.seed, scratch, keep, task.storage)

@@ -1,12 +1,10 @@
-"""What a storage says after a crash, or after damage, held against what it has acknowledged.
+"""Compares a storage's state after a crash or damage with what it acknowledged.
 
-A verdict is one of:
-
-* `WHOLE`: everything that was acknowledged is there, nothing that was not asked for, and the
-  storage suspects nothing;
-* `SUSPECT`: it says that something may be lost, and what it does return is true;
-* and three that must not be: `LOST` (something is missing or wrong, and it does not say so),
-  `FALSE_ALARM` (a mere crash, and it suspects itself), `REFUSED` (it cannot be opened at all).
+* `WHOLE`: all acknowledged data is present, nothing else was added, and no loss is reported.
+* `SUSPECT`: the storage reports a possible loss, and the data that it returns is correct.
+* `LOST`: data is missing or wrong without a report. This is always a failure.
+* `FALSE_ALARM`: the storage reports a loss after an ordinary crash. This is always a failure.
+* `REFUSED`: the storage cannot be opened. This is always a failure.
 """
 
 from __future__ import annotations
@@ -28,7 +26,7 @@ MakeStorage = Callable[[Path], LogStorage]
 
 
 class DiskVerdict(enum.Enum):
-    """How a storage has come through."""
+    """The outcome of checking a storage."""
 
     WHOLE = "whole"
     SUSPECT = "suspect"
@@ -48,9 +46,9 @@ class Judgement:
 async def judge_crash(
     make: MakeStorage, directory: Path, acknowledged: State, under_way: State, *, deeper: bool
 ) -> Judgement:
-    """Open what a crash left behind, between two states; `deeper`: write to it, and open it again.
+    """Check that a crashed storage is between two states. Only `WHOLE` passes.
 
-    Anything but `WHOLE` is wrong.
+    With `deeper`, also write to the storage and reopen it.
     """
     storage = make(directory)
     try:
@@ -72,9 +70,9 @@ async def judge_crash(
 
 
 async def judge_damage(make: MakeStorage, directory: Path, history: Sequence[State]) -> Judgement:
-    """Open a storage that was damaged at rest, after this history. `LOST` and `REFUSED` are wrong.
+    """Check a damaged storage against its history. `LOST` and `REFUSED` fail.
 
-    Damage may bring an older state back; that is true as well, if it is suspected.
+    Damage may restore an older state, which is acceptable if the storage reports it.
     """
     state = history[-1]
     storage = make(directory)
@@ -93,7 +91,7 @@ async def judge_damage(make: MakeStorage, directory: Path, history: Sequence[Sta
 
 
 def _judge_suspect(stored: Stored, found: State, history: Sequence[State]) -> Judgement:
-    """What a suspect storage still returns must have been written."""
+    """Check that a suspect storage returns only data that was written."""
     state = history[-1]
     written = {entry for past in history for entry in past.entries.items()}
     wrong = found.entries.items() - written
@@ -115,7 +113,7 @@ def _judge_suspect(stored: Stored, found: State, history: Sequence[State]) -> Ju
 
 
 def _compare(found: State, acknowledged: State, under_way: State) -> str:
-    """Return what is wrong with a state that must lie between two; empty if nothing is."""
+    """Return why a state is not between two others, or an empty string."""
     if found.hard_state not in {acknowledged.hard_state, under_way.hard_state}:
         return f"the vote is {found.hard_state} instead of {acknowledged.hard_state}"
     if found.cluster_id not in {acknowledged.cluster_id, under_way.cluster_id}:
@@ -142,7 +140,7 @@ def _at(state: State) -> str:
 
 
 async def _go_on(storage: LogStorage, found: State) -> Judgement:
-    """Append one entry to a log that was found, and look whether it is there after a restart."""
+    """Append an entry to a recovered log and check that it survives a restart."""
     index = LogIndex(found.last_index + 1)
     term = Term(found.hard_state.term)
     frame = Frame.build(index, term, 1, EntryKind.COMMAND, [b"after the crash"])
@@ -155,5 +153,5 @@ async def _go_on(storage: LogStorage, found: State) -> Judgement:
 
 
 def states(plan_states: Sequence[State], acknowledged: int) -> tuple[State, State]:
-    """Return what was acknowledged, and what was under way after it."""
+    """Return the last acknowledged state and the state after the step in flight."""
     return plan_states[acknowledged], plan_states[min(acknowledged + 1, len(plan_states) - 1)]
