@@ -148,7 +148,7 @@ async def test_a_pipeline_goes_back_to_a_checkpoint(tmp_path: Path) -> None:
             table.execute("DELETE FROM sums")
         told_so = await running.conveyor("checkpoint", "restore", told["name"], "--document")
         assert "stays paused" in told_so
-        assert re.search(r"count: state restored; \d entries had changed", told_so)
+        assert re.search(r"count: state restored; \d entr(y|ies) had changed", told_so)
         status = json.loads(await running.conveyor("status", "sums", "-o", "json"))
         stages = [one["stage"] for one in status["pipelines"][0]["stages"]]
         assert stages == ["endless", "count", "sums"]
@@ -353,7 +353,9 @@ async def test_a_store_that_is_missing_or_slow_stops_checkpoints_alone(
         assert "s3://kept/prod is slow" in taking.log.read_text()
         stored = taking.log.read_text().count("was paused for")
         await wait_until(
-            lambda: taking.log.read_text().count("was paused for") > stored + 1, "more", timeout_seconds=60
+            lambda: taking.log.read_text().count("was paused for") > stored + 1,
+            "more",
+            timeout_seconds=60,
         )
         taking.stop()
         status = data_in(await running.conveyor("status", "sums", "-o", "json"))

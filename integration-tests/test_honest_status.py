@@ -61,7 +61,7 @@ async def test_status_does_not_reassure_falsely(tmp_path):
         said = await running.tells(
             "stage out is stuck: service hanging has not", "why", "shop/stuck"
         )
-        assert "records are outstanding on edge in->out" in said
+        assert " outstanding on edge in->out" in said
         assert "not started" not in said, "the last error is the timeout"
         assert "stage out is stuck" in (await running.said("status", "shop/stuck"))[1]
         assert "pipeline shop/stuck: stage out is stuck" in (await running.said("doctor"))[1]

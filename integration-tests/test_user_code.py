@@ -54,7 +54,7 @@ async def test_values_and_connections_stop_nobody(tmp_path: Path) -> None:
 
         assert written("readings") == ["{'t': 1.5}", "{'t': 2.5}"]
         shown = await running.conveyor("dlq", "show", "readings", "0@services-sidecar")
-        assert "reject after 1 attempts: t: nan is not a JSON value" in shown
+        assert "reject after 1 attempt: t: nan is not a JSON value" in shown
         assert "origin     readings/0 #1" in shown
         assert "{'t': nan}" in shown
 

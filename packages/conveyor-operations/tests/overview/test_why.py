@@ -229,7 +229,7 @@ def test_routers_without_a_leader_are_the_answer() -> None:
     assert found.sentence.startswith("only 1 of 3 routers respond, which is not a quorum: records")
     assert found.evidence == (
         "1 of 3 routers respond",
-        "1 sidecars keep running; the oldest routing table is 3m old",
+        "1 sidecar keeps running; the oldest routing table is 3m old",
     )
 
 

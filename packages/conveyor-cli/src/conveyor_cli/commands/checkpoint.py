@@ -25,7 +25,7 @@ from conveyor_operations.checkpoints.locations import (
 from conveyor_operations.checkpoints.progress import Progress
 from conveyor_operations.checkpoints.restoring import restore
 from conveyor_operations.checkpoints.saving import Saved, Saver
-from conveyor_operations.overview.figures import typed_name
+from conveyor_operations.overview.figures import counted, typed_name
 from conveyor_operations.pipelines.positions import position_text
 from conveyor_operations.pipelines.reference import PipelineRef
 from conveyor_raft.cli.lazy_group import examples
@@ -159,9 +159,10 @@ def _tell(context: CommandContext, saved: Saved) -> None:
     name, found, paused_s = saved
     if context.output == "table":
         new = f"{size_of(found.new_bytes)} new of " if found.new_bytes < found.size else ""
+        entries = counted(sum(found.entries.values()), "new state entry", "new state entries")
         click.echo(
-            f"{name}: {len(found.header.positions)} positions, {sum(found.entries.values())} new "
-            f"state entries, {new}{size_of(found.size)}; the pipeline was paused for "
+            f"{name}: {counted(len(found.header.positions), 'position')}, {entries}, "
+            f"{new}{size_of(found.size)}; the pipeline was paused for "
             f"{paused_s:.1f} s"
         )
         return

@@ -33,7 +33,7 @@ from conveyor_operations.dead_letters.sidecars import (
     possible_holders,
 )
 from conveyor_operations.identity import sidecar_channel
-from conveyor_operations.overview.figures import dead_letters_command
+from conveyor_operations.overview.figures import counted, dead_letters_command
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_registry.model import DEFAULT_NAMESPACE
 
@@ -331,7 +331,8 @@ def drop(
         seen = {sidecar_id: one.next_number for sidecar_id, one in answers.given.items()}
         wanted = replace(wanted, below=seen)
         number = _total(groups_of(answers.given))
-        click.confirm(f"Drop {number} dead letters of {wanted.pipeline}?", abort=True, err=True)
+        amount = counted(number, "dead letter")
+        click.confirm(f"Drop {amount} of {wanted.pipeline}?", abort=True, err=True)
 
     async def work(client: RouterAdminClient) -> Answers[int]:
         return await ask(
@@ -393,7 +394,8 @@ def _named(text: str) -> tuple[int, str]:
 def report_unavailable(away: Sequence[Holder]) -> None:
     """Print the sidecars that did not respond to standard error."""
     for holder in away:
-        had = f"; it last reported about {holder.letters} dead letters" if holder.letters else ""
+        letters = counted(holder.letters, "dead letter")
+        had = f"; it last reported about {letters}" if holder.letters else ""
         why = f"at {shown(holder.endpoint)} does not respond"
         if holder.successor:
             why = f"has been replaced by {shown(holder.successor)} at {shown(holder.endpoint)}"

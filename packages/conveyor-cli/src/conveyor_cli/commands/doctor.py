@@ -8,6 +8,7 @@ from conveyor_cli.display.output import print_data, print_lines
 from conveyor_cli.errors import ExitCode, shown
 from conveyor_operations.doctor.checks import Finding, Severity
 from conveyor_operations.doctor.examination import examine
+from conveyor_operations.overview.figures import counted
 from conveyor_raft.cli.lazy_group import examples
 
 
@@ -26,9 +27,9 @@ def doctor(context: CommandContext) -> None:
     if context.output == "table":
         if found:
             print_lines(*map(_line, found))
-        routers = f"{report.routers_responding} of {report.routers} routers"
-        seen = f"{routers} and {report.sidecars} sidecars"
-        click.echo(f"checked {seen}: {len(found) or 'no'} findings")
+        routers = f"{report.routers_responding} of {counted(report.routers, 'router')}"
+        seen = f"{routers} and {counted(report.sidecars, 'sidecar')}"
+        click.echo(f"checked {seen}: {counted(len(found) or 'no', 'finding')}")
         if unchecked:
             names = shown(", ".join(unchecked))
             click.echo(f"no disk, clock or certificate report yet from: {names}")

@@ -14,6 +14,7 @@ from conveyor_cli.errors import CommandFailed, ExitCode, shown
 from conveyor_cli.options import OutputFormat, Shared
 from conveyor_cli.push.csv_flags import csv_flags
 from conveyor_cli.push.pushed_lines import NoRecordError, read, record_of
+from conveyor_operations.overview.figures import counted
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_sdk import PushClient, PushError, PushOutcome, Record, Reject, SdkError
 from conveyor_sdk.readers.csv.reader import CsvOptions
@@ -127,7 +128,7 @@ def push(
             raise
         raise CommandFailed(str(error)) from None
     except KeyboardInterrupt:
-        click.echo(f"interrupted; {pushing.ended} records acknowledged", err=True)
+        click.echo(f"interrupted; {counted(pushing.ended, 'record')} acknowledged", err=True)
         raise click.exceptions.Exit(int(ExitCode.INTERRUPTED)) from None
     if shared.output in (None, "table"):
         click.echo(pushing.summary())
@@ -145,12 +146,21 @@ def _check_outcomes(pushing: "_Pushing", pipeline: str, *, require_written: bool
         name = pipeline or "PIPELINE"
         click.echo(f"`conveyor dlq ls {name}` shows the dead letters and their reasons", err=True)
     if pushing.refused:
-        raise CommandFailed(f"{pushing.refused} lines were rejected", ExitCode.REFUSED)
+        raise CommandFailed(
+            f"{counted(pushing.refused, 'line was', 'lines were')} rejected", ExitCode.REFUSED
+        )
     if require_written and dead:
-        raise CommandFailed(f"{dead} records were dead-lettered", ExitCode.REFUSED)
+        raise CommandFailed(
+            f"{counted(dead, 'record was', 'records were')} dead-lettered", ExitCode.REFUSED
+        )
     if require_written and unknown:
         hint = "upgrade all sidecars to 0.3.0, and check whether an edge has `slow: drop`"
-        raise CommandFailed(f"the outcome of {unknown} records is unknown", ExitCode.UNKNOWN, hint)
+        raise CommandFailed(
+            f"cannot tell whether {counted(unknown, 'pushed record was', 'pushed records were')} "
+            "written; pushing again may write duplicates",
+            ExitCode.UNKNOWN,
+            hint,
+        )
 
 
 class _Pushing:
@@ -173,7 +183,7 @@ class _Pushing:
         """Return the number of acknowledged records and, unless all were written, their
         outcomes.
         """
-        text = f"{self.ended} records acknowledged"
+        text = f"{counted(self.ended, 'record')} acknowledged"
         written, dead, unknown = (self.outcomes[one] for one in PushOutcome)
         if dead or unknown:
             text += f"\n{written} written or filtered, {dead} dead-lettered"
@@ -224,4 +234,4 @@ class _Pushing:
         """Show progress on a terminal, at most once a second."""
         if sys.stderr.isatty() and time.monotonic() - self._told_s >= 1:
             self._told_s = time.monotonic()
-            click.echo(f"\r{self.ended} records acknowledged", err=True, nl=False)
+            click.echo(f"\r{counted(self.ended, 'record')} acknowledged", err=True, nl=False)

@@ -18,6 +18,7 @@ from conveyor_config import Manifests
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_operations.checkpoints.rollout import Rollout, pipeline_of
+from conveyor_operations.overview.figures import counted
 from conveyor_operations.pipelines.applying import read_manifests
 from conveyor_operations.pipelines.rejections import (
     ALL_STAGES,
@@ -143,7 +144,8 @@ def _print_result(context: CommandContext, result: SwitchResult) -> None:
     elif result.outcome == "unchanged":
         click.echo(f"pipeline {name} already has this version")
     elif result.outcome == "switched":
-        click.echo(f"pipeline {name} is running the new version and has written {written} records")
+        records = counted(written, "record")
+        click.echo(f"pipeline {name} is running the new version and has written {records}")
 
 
 def _say(line: str) -> None:

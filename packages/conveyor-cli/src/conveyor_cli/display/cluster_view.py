@@ -19,6 +19,7 @@ from conveyor_operations.overview.figures import (
     age,
     age_of,
     count,
+    counted,
     dead_letters_command,
     stored_dead_letters,
 )
@@ -159,7 +160,11 @@ def _waiting_lines(view: ClusterView, status: wire.PipelineStatusResponse) -> li
     waiting = uncommitted(status)
     if not view.hindrance or not waiting:
         return []
-    said = f"{count(waiting)} records are acknowledged and wait for their positions to be committed"
+    said = counted(
+        count(waiting),
+        "record is acknowledged and waits for its position to be committed",
+        "records are acknowledged and wait for their positions to be committed",
+    )
     return [Text(said, style="yellow")]
 
 

@@ -9,7 +9,7 @@ from conveyor_cli.display.output import table
 from conveyor_cli.errors import shown
 from conveyor_grpc.wire import dead_letters_pb2 as wire
 from conveyor_operations.dead_letters.data import text_of
-from conveyor_operations.overview.figures import age
+from conveyor_operations.overview.figures import age, counted
 from conveyor_sdk.wire import record_pb2
 
 _HEX_BYTES = 16
@@ -43,7 +43,8 @@ def letter_text(data: Mapping[str, Any], found: wire.Letter) -> str:
     lines = [
         f"letter     {data['letter']}, {data['at']}, group {data['group']}",
         f"stage      {data['stage']} of {data['pipeline']}, service {data['service'] or '-'}",
-        f"reason     {data['cause']} after {data['attempts']} attempts: {data['reason']}",
+        f"reason     {data['cause']} after {counted(data['attempts'], 'attempt')}: "
+        f"{data['reason']}",
         f"origin     {origin['stage']}/{origin['partition']} #{origin['ordinal']}",
         f"record ID  {data['lineage'] or '-'}",
     ]
@@ -57,7 +58,7 @@ def letter_text(data: Mapping[str, Any], found: wire.Letter) -> str:
             f"type       {record['type'] or '-'}",
             f"event time {record['event_time'] or '-'}",
             *[f"header     {name}: {value}" for name, value in record["headers"].items()],
-            f"payload    {record['payload_bytes']} bytes",
+            f"payload    {counted(record['payload_bytes'], 'byte')}",
             *_payload_lines(record_pb2.Record.FromString(found.record).payload),
         ]
     if data["detail"]:

@@ -9,6 +9,7 @@ import click
 
 from conveyor_cli.errors import shown
 from conveyor_grpc.wire import admin_pb2 as wire
+from conveyor_operations.overview.figures import counted
 
 FORECAST_S = 20.0
 """Extra timeout for a forecast: ten times what a thousand pipelines need."""
@@ -129,4 +130,4 @@ def _ways(found: Sequence[wire.ForecastMove]) -> Iterator[str]:
             way = f"moves from {before} to {after}"
         yield f"{way} ({len(move.names)})" if len(move.names) > 1 else way
     if len(found) > SIDECARS_SHOWN:
-        yield f"{len(found) - SIDECARS_SHOWN} more sidecars"
+        yield f"{counted(len(found) - SIDECARS_SHOWN, 'more sidecar')}"

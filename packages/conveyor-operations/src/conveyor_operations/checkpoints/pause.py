@@ -169,7 +169,8 @@ class PipelinePause:
                 ) from error
             return
         raise IndeterminateError(
-            f"the change to pipeline {name} kept conflicting with concurrent applies",
+            f"cannot {'resume' if enabled else 'pause'} pipeline {name}: another client changed "
+            "it during every attempt",
             f"run `conveyor status {name}` to check whether it is paused",
         )
 

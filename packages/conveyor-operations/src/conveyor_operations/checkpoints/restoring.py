@@ -25,6 +25,7 @@ from conveyor_operations.errors import (
     OperationError,
     RejectedError,
 )
+from conveyor_operations.overview.figures import counted
 from conveyor_operations.pipelines.reference import PipelineRef
 from conveyor_operations.pipelines.single_documents import apply_one
 from conveyor_registry.core.pipeline_steps import NOT_DRAINED
@@ -224,7 +225,8 @@ async def _restore_state(
         entries = (one for one in checkpoint.of_stage(saved) if one[1:4] in differences)
         await state.replace(entries, progress, since=mark)
     progress.say(
-        f"{name}: state restored; {len(differences)} entries had changed since the checkpoint"
+        f"{name}: state restored; {counted(len(differences), 'entry', 'entries')} had changed "
+        "since the checkpoint"
     )
 
 

@@ -12,6 +12,7 @@ from conveyor_operations.checkpoints.pause import document_now
 from conveyor_operations.errors import (
     IndeterminateError,
 )
+from conveyor_operations.overview.figures import counted
 from conveyor_operations.overview.why import explain
 from conveyor_operations.pipelines.reference import PipelineRef
 from conveyor_registry.model import Pipeline, document_of
@@ -49,7 +50,7 @@ class Trial:
         summary, lasting_s = status.summary, self.watch_s * LASTING_SHARE
         self.has_run = self.has_run or summary.phase not in {"Stopped", "Pending"}
         if (dead := self.since(status, "dead_lettered")) > self._dead_letters_max:
-            return f"{dead} records were dead-lettered"
+            return f"{counted(dead, 'record was', 'records were')} dead-lettered"
         if summary.phase in {"Completed", "Failed"}:
             return "" if summary.phase == "Completed" else explain(status).sentence
         if (ended := self._ended_in(status)) != self._ended:

@@ -21,6 +21,7 @@ from conveyor_grpc.errors import ControlError
 from conveyor_grpc.wire.admin_pb2 import Resource
 from conveyor_operations.doctor.checks import examined
 from conveyor_operations.overview.cluster import ClusterView, look
+from conveyor_operations.overview.figures import counted
 from conveyor_operations.overview.why import explain, with_disks
 
 EXPLAINED_MAX = 20
@@ -88,7 +89,7 @@ def _about(view: ClusterView) -> Iterator[str]:
     yield f"client: Python {platform.python_version()} on {platform.platform()}"
     names = {one.name: one.version for one in distributions() if one.name.startswith("conveyor")}
     yield "; ".join(f"{name} {version}" for name, version in sorted(names.items()))
-    yield f"{len(view.members)} routers, {len(view.sidecars)} sidecars"
+    yield f"{counted(len(view.members), 'router')}, {counted(len(view.sidecars), 'sidecar')}"
     if view.hindrance:
         yield f"the routers cannot commit changes: {view.hindrance}"
     for found in examined(view):

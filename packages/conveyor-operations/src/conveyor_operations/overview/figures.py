@@ -32,9 +32,14 @@ def dead_letters_command(pipeline: str) -> str:
     return f"conveyor dlq ls {typed_name(pipeline)}"
 
 
+def counted(number: int | str, singular: str, plural: str = "") -> str:
+    """Return a number, which may already be formatted, and the words that agree with it."""
+    return f"{number} {singular if str(number) == '1' else plural or singular + 's'}"
+
+
 def stored_dead_letters(number: int) -> str:
     """Say how many dead letters a pipeline has."""
-    return "1 dead letter is stored" if number == 1 else f"{count(number)} dead letters are stored"
+    return f"{counted(count(number), 'dead letter is', 'dead letters are')} stored"
 
 
 def count(number: float) -> str:

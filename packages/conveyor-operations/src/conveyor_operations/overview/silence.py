@@ -1,7 +1,7 @@
 """Describe sidecars without a current report, whose figures are unknown rather than zero."""
 
 from conveyor_grpc.wire.admin_pb2 import PipelineStatusResponse, SilentSidecar
-from conveyor_operations.overview.figures import Data, age, count
+from conveyor_operations.overview.figures import Data, age, count, counted
 
 SILENT_SHARE = 2 / 3
 """A report is stale after this share of a lease: by default two missed heartbeats."""
@@ -14,7 +14,8 @@ def unknown_stages(status: PipelineStatusResponse) -> set[str]:
 
 def silence_sentence(silent: SilentSidecar) -> str:
     """Say which sidecar is silent, and what is unknown because of that."""
-    name, letters = f"sidecar {silent.sidecar_id}", f"{count(silent.dead_letters)} dead letters"
+    name = f"sidecar {silent.sidecar_id}"
+    letters = counted(count(silent.dead_letters), "dead letter")
     silence = age(silent.silent_ms / 1_000)
     if silent.removed:
         return (

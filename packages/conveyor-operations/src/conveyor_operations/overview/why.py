@@ -26,6 +26,7 @@ from conveyor_operations.overview.cluster import (
 from conveyor_operations.overview.figures import (
     age,
     count,
+    counted,
     dead_letters_command,
     stored_dead_letters,
 )
@@ -231,7 +232,7 @@ def loss_findings(status: PipelineStatusResponse) -> Iterator[Cause]:
     for stage in reversed(status.stages):
         recent = stage.recent
         window = f"in the last {age(max(1, recent.window_ms / 1_000))}"
-        received = f"it received {count(recent.records_in)} records in that time"
+        received = f"it received {counted(count(recent.records_in), 'record')} in that time"
         if recent.dead_lettered:
             succeeded = recent.records_out + recent.filtered
             every = not succeeded and recent.dead_lettered >= ALL_RECORDS_MIN
@@ -268,12 +269,17 @@ def explain_outage(view: ClusterView) -> Explanation:
     evidence = [f"{answering} of {len(view.members)} routers respond"]
     if ages:
         evidence.append(
-            f"{len(ages)} sidecars keep running; the oldest routing table is {age(max(ages))} old"
+            f"{counted(len(ages), 'sidecar keeps', 'sidecars keep')} running; "
+            f"the oldest routing table is {age(max(ages))} old"
         )
     waiting = sum(uncommitted(status) for status in view.pipelines)
     if waiting:
         evidence.append(
-            f"{count(waiting)} acknowledged records wait for their positions to be committed"
+            counted(
+                count(waiting),
+                "acknowledged record waits for its position to be committed",
+                "acknowledged records wait for their positions to be committed",
+            )
         )
     if view.unable_to_write or view.suspects:
         evidence.append(view.remedy)
@@ -325,8 +331,8 @@ def _findings(status: PipelineStatusResponse) -> Iterator[Cause]:
             span.edge,
             f"edge {span.edge} did not deliver exactly the records that were sent: {span.reason}",
             (
-                f"{count(span.missing)} records missing, {count(span.surplus)} surplus; they "
-                "are redelivered",
+                f"{counted(count(span.missing), 'record')} missing, "
+                f"{count(span.surplus)} surplus; they are redelivered",
             ),
         )
 
@@ -354,7 +360,8 @@ def _with_backlog(finding: Cause, graph: _Graph) -> Cause:
 def backlog_sentence(edge: EdgeAccount) -> str:
     """Describe how many records on an edge are unacknowledged, and for how long."""
     return (
-        f"{count(edge.outstanding)} records are outstanding on edge {edge.edge}, the oldest for "
+        f"{counted(count(edge.outstanding), 'record is', 'records are')} outstanding "
+        f"on edge {edge.edge}, the oldest for "
         f"{age(edge.oldest_outstanding_ms / 1_000)}"
     )
 
@@ -444,7 +451,7 @@ def _letters(stage: StageStatus) -> Cause | None:
     return Cause(
         stage.stage,
         f"stage {stage.stage} is blocked because it cannot store its dead letters: {said}",
-        (f"{count(refused)} records wait to be stored", *_held(stage)),
+        (f"{counted(count(refused), 'record waits', 'records wait')} to be stored", *_held(stage)),
         blocks=True,
     )
 
@@ -493,7 +500,11 @@ def _retries(stage: StageStatus) -> Cause | None:
         stage.stage,
         f"service {stage.service_name} of stage {stage.stage} is failing or busy; records are "
         f"being retried{said}",
-        (f"{count(total.put_off)} records wait for their next attempt", *_held(stage)),
+        (
+            f"{counted(count(total.put_off), 'record waits', 'records wait')} for "
+            f"{'its' if total.put_off == 1 else 'their'} next attempt",
+            *_held(stage),
+        ),
     )
 
 
@@ -507,7 +518,7 @@ def _slow_call(stage: StageStatus) -> Cause | None:
         stage.stage,
         f"service {stage.service_name} of stage {stage.stage} is slow: it has not responded to a "
         f"call for {since}",
-        (f"{total.calls_open} calls are in flight", *_held(stage)),
+        (f"{counted(total.calls_open, 'call is', 'calls are')} in flight", *_held(stage)),
     )
 
 
@@ -521,7 +532,8 @@ def _unread(stage: StageStatus) -> Cause | None:
         stage.stage,
         f"source {stage.service_name} of stage {stage.stage} cannot read{said}",
         (
-            f"{count(total.unread)} partitions cannot be read; the sidecar keeps retrying",
+            f"{counted(count(total.unread), 'partition')} cannot be read; "
+            "the sidecar keeps retrying",
             "if the records at their positions no longer exist, skip them with `conveyor seek`",
         ),
         blocks=True,
@@ -551,7 +563,10 @@ def _held(stage: StageStatus) -> tuple[str, ...]:
     if not total.open_records:
         return ()
     oldest = age(total.oldest_open_ms / 1000)
-    return (f"{count(total.open_records)} records are in flight there, the oldest for {oldest}",)
+    return (
+        f"{counted(count(total.open_records), 'record is', 'records are')} in flight there, "
+        f"the oldest for {oldest}",
+    )
 
 
 def _flowing(status: PipelineStatusResponse) -> Explanation:
@@ -588,9 +603,12 @@ def _not_delivered(status: PipelineStatusResponse) -> tuple[str, ...]:
     known = f" (counts complete since {since})" if since else ""
     evidence: tuple[str, ...] = ()
     if dropped := sum(stage.total.dropped for stage in status.stages):
-        evidence = (f"{count(dropped)} records were dropped{known}",)
+        evidence = (f"{counted(count(dropped), 'record was', 'records were')} dropped{known}",)
     if dead := sum(stage.total.dead_lettered for stage in status.stages):
-        evidence = (*evidence, f"{count(dead)} records were dead-lettered{known}")
+        evidence = (
+            *evidence,
+            f"{counted(count(dead), 'record was', 'records were')} dead-lettered{known}",
+        )
     if status.dead_letters_kept:
         kept = stored_dead_letters(status.dead_letters_kept)
         evidence = (*evidence, f"{kept}; `{dead_letters_command(status.pipeline)}` shows them")

@@ -52,8 +52,8 @@ def check_staleness(core: Contact, seconds: float) -> None:
         raise TooStale(f"this node has not heard from its leader in the last {seconds:g} s")
     if core.applied_index < core.commit_index:
         raise TooStale(
-            f"entries up to {core.commit_index} are committed, but this node has applied only "
-            f"{core.applied_index}"
+            f"the log is committed up to index {core.commit_index}, but this node has applied it "
+            f"only up to index {core.applied_index}"
         )
 
 

@@ -46,8 +46,8 @@ class TableWatchServicer(SidecarServiceServicer):
         caught_up = await tables.revision.wait_above(max(known, applied) - 1, CATCH_UP_MAX_S)
         if not caught_up and tables.revision.value < known:
             raise NotReadyError(
-                f"this router is at table revision {tables.revision.value}, but the sidecar "
-                f"already has {known}; watch another router"
+                f"this router is behind: it has routing table revision {tables.revision.value}, "
+                f"but the sidecar already has revision {known}; watch another router"
             )
         builder: _UpdateBuilder = (
             Differences(request) if request.differences else WholeTables(request)

@@ -90,8 +90,8 @@ class RedeliveryRequests:
         size = len(request.record)
         if len(self._open) >= RETURNS_MAX or self._bytes + size > RETURNS_BYTES_MAX:
             raise BusyError(
-                f"{len(self._open)} redriven records ({self._bytes} bytes) are already in flight "
-                "on this sidecar"
+                f"cannot accept another redriven record: {len(self._open)} ({self._bytes} bytes) "
+                "are already in flight on this sidecar; retry when they are acknowledged"
             )
         found = self._open[letter] = _Open(asyncio.get_running_loop().create_future(), size)
         self._bytes += size
