@@ -44,10 +44,10 @@ QUIET_SECONDS = 5
 CHANGES = 3
 UNITS = {
     "a new node and all others know each other": "s",
-    "until all have a value": "s",
-    "until all suspect a dead node": "s",
-    "sent by a quiet node": "bytes/s",
-    "CPU time of a quiet node": "ms/s",
+    "a new value reaches every node": "s",
+    "every node suspects a dead node": "s",
+    "sent by an idle node": "bytes/s",
+    "CPU time of an idle node": "ms/s",
 }
 CHITCHAT = {10: 15_000, 100: 120_000}
 MEMBERLIST_BYTES = 42_000
@@ -89,13 +89,13 @@ async def _measure(size: int, chance: random.Random) -> Figures:
     sent, began = network.bytes, time.process_time()
     await asyncio.sleep(QUIET_SECONDS)
     used = time.process_time() - began
-    figures["sent by a quiet node"] = (network.bytes - sent) / size / QUIET_SECONDS
-    figures["CPU time of a quiet node"] = 1_000 * used / size / QUIET_SECONDS
-    figures["until all have a value"] = (
+    figures["sent by an idle node"] = (network.bytes - sent) / size / QUIET_SECONDS
+    figures["CPU time of an idle node"] = 1_000 * used / size / QUIET_SECONDS
+    figures["a new value reaches every node"] = (
         sum([await _spread(nodes, f"key-{turn}") for turn in range(CHANGES)]) / CHANGES
     )
     await nodes.pop().stop()
-    figures["until all suspect a dead node"] = await _until(
+    figures["every node suspects a dead node"] = await _until(
         lambda: all(not node.gossip.nodes[size].live for node in nodes)
     )
     for node in nodes:

@@ -5,9 +5,9 @@
 The sinks alternate. Each gets the same calls of 2,000 records and inserts one SQLite row per
 record.
 
-    nothing            plain inserts; a crash duplicates rows
-    a key of its own   inserts with the record ID as the primary key
-    a database         `@sink(database=...)`: plain inserts, exactly once
+    plain inserts      a crash duplicates rows
+    upserts by key     inserts with the record ID as the primary key
+    exactly once       `@sink(database=...)`: plain inserts, exactly once
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from conveyor_sdk.handlers.sinks import Sink
 from conveyor_sdk.wire import record_pb2
 
 CALL_RECORDS = 2_000
-BASELINE = "nothing"
+BASELINE = "plain inserts"
 
 
 def sinks(folder: Path) -> dict[str, Sink]:
@@ -63,7 +63,7 @@ def sinks(folder: Path) -> dict[str, Sink]:
     def with_database(orders: list[dict[str, int]], db: sqlite3.Connection) -> None:
         db.executemany("INSERT INTO orders VALUES (:number)", orders)
 
-    return {BASELINE: careless, "a key of its own": with_key, "a database": with_database}
+    return {BASELINE: careless, "upserts by key": with_key, "exactly once": with_database}
 
 
 def calls_of(run: int, records: int) -> list[SinkRequest]:

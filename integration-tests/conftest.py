@@ -23,7 +23,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--rewrite",
         action="store_true",
-        help="write transcripts anew instead of comparing, and pictures",
+        help="regenerate transcripts and screenshots instead of comparing them",
     )
     parser.addoption(
         "--outage-seconds",

@@ -169,9 +169,9 @@ def test_the_quick_matrix_has_every_step_and_every_harm() -> None:
 @pytest.mark.parametrize(
     ("name", "flaw", "verdict"),
     [
-        ("seal-after-kill-table", "forgetful-sink", "records came twice"),
+        ("seal-after-kill-table", "forgetful-sink", "records were duplicated"),
         ("keep-after-kill-table", "forgetful-transform", "the state has miscounted"),
-        ("prepare-after-kill-two-phase", "hasty-target", "rows that were taken back"),
+        ("prepare-after-kill-two-phase", "hasty-target", "rows that were rolled back"),
         ("seal-after-power-table", "careless-sink", "records lost"),
         ("keep-after-power-table", "careless-transform", "the state has miscounted"),
     ],

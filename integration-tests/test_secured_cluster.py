@@ -313,8 +313,8 @@ from conveyor_grpc.identity.call_security import CallSecurity
 from conveyor_grpc.identity.credentials import Credentials
 from conveyor_grpc.identity.files import IdentityFiles
 
-async def main(router, folder, stop):
-    security = CallSecurity.to_routers(Credentials(IdentityFiles.within(folder), "conveyor"))
+async def main(router, directory, stop):
+    security = CallSecurity.to_routers(Credentials(IdentityFiles.within(directory), "conveyor"))
     good, bad = 0, []
     async with LeaderChannel([router], security=security) as channel:
         admin = RouterAdminClient(channel)

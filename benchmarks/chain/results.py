@@ -95,7 +95,7 @@ class Results:
             here = [key for key in self.values if key[:2] == (part, load)]
             metrics = list(dict.fromkeys(key[3] for key in here))
             table = Table(box=MARKDOWN)
-            table.add_column("road", no_wrap=True)
+            table.add_column("variant", no_wrap=True)
             for metric in metrics:
                 table.add_column(metric.replace(CPU, "s/M "), justify="right")
             if "records/s" in metrics:

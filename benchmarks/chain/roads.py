@@ -37,7 +37,7 @@ EARLIER_SDK = "earlier sdk"
 EARLIER = "sidecars of "
 """The name prefix of the variant that uses an earlier commit's sidecars."""
 CARRIERS = ("grpc", "stream")
-ENCRYPTED = ", encrypted"
+ENCRYPTED = ", TLS"
 """The name suffix of variants that encrypt the hop between machines."""
 RUN_TIMEOUT_S = 120.0
 _OWN_PORTS = range(20_000, 30_000)

@@ -35,7 +35,7 @@ class Kubelet:
         self._cluster = cluster
 
     def root(self, pod: Data) -> Path:
-        """Return the folder of a pod."""
+        """Return a pod's directory."""
         return self._cluster.directory / str(pod["metadata"]["name"])
 
     def run(self, pod: Data, name: str, addresses: Mapping[str, str]) -> LocalProcess:

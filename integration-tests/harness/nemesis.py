@@ -260,10 +260,10 @@ def main() -> int:
     """Do the requested runs, and return 1 if any fails."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--runs", type=int, default=30)
-    parser.add_argument("--seconds", type=float, default=40.0, help="of harm in each run")
-    parser.add_argument("--seed", type=int, default=1, help="of the first run")
-    parser.add_argument("--json", type=Path, help="write the reports there, one to a line")
-    parser.add_argument("--keep", type=Path, help="keep logs and disks there")
+    parser.add_argument("--seconds", type=float, default=40.0, help="duration of faults per run")
+    parser.add_argument("--seed", type=int, default=1, help="seed of the first run")
+    parser.add_argument("--json", type=Path, help="append the reports as JSON lines")
+    parser.add_argument("--keep", type=Path, help="directory for logs and data")
     chosen = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that everything is cleaned up
     if reason := why_not():

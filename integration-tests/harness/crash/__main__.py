@@ -114,16 +114,18 @@ def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m harness.crash", description=(__doc__ or "").partition("\n")[0]
     )
-    parser.add_argument("cases", nargs="*", metavar="CASE", help="only these")
+    parser.add_argument("cases", nargs="*", metavar="CASE", help="run only these cases")
     parser.add_argument("--quick", action="store_true", help=f"only {len(QUICK)} of {len(CASES)}")
     parser.add_argument(
         "--kafka",
         action="store_true",
         help=f"only the {len(KAFKA)} that write to Kafka; with --quick, {len(KAFKA_QUICK)} of them",
     )
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the outcomes there, too")
-    parser.add_argument("--keep", type=Path, metavar="FOLDER", help="keep logs and accounts there")
-    parser.add_argument("--jobs", type=int, default=AT_A_TIME, help="at a time (%(default)s)")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="write the outcomes to FILE")
+    parser.add_argument("--keep", type=Path, metavar="DIR", help="keep logs and counts in DIR")
+    parser.add_argument(
+        "--jobs", type=int, default=AT_A_TIME, help="concurrent cases (%(default)s)"
+    )
     arguments = parser.parse_args()
     for name in arguments.cases:
         if name not in NAMED:
@@ -157,7 +159,7 @@ def summary(outcomes: Sequence[Outcome], seconds: float) -> str:
     """Summarize all outcomes in one line."""
     good = sum(not (outcome.problem or outcome.skipped) for outcome in outcomes)
     return (
-        f"{good} of {len(outcomes)} cases good in {seconds / 60:.1f} minutes:"
+        f"{good} of {len(outcomes)} cases passed in {seconds / 60:.1f} minutes:"
         f" {sum(one.lost for one in outcomes)} lost, {sum(one.phantoms for one in outcomes)}"
         f" invented, {sum(one.duplicates for one in outcomes)} written twice,"
         f" new records after {max(one.recovery_seconds for one in outcomes)} s at the latest"

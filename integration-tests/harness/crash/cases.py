@@ -233,7 +233,7 @@ class CaseRun:
                 async with self._looking:
                     reading.cancel()
         except TimeoutError:
-            outcome.problem = f"not at its end after {seconds:g} s"
+            outcome.problem = f"did not complete within {seconds:g} s"
         finally:
             processes = [one for pods in self._pods.values() for one in pods]
             for process in processes:
@@ -450,7 +450,7 @@ spec:
         outcome.duplicates = len(balance.duplicates)
         broken = self._broken_promise(outcome) if self._case.exactly_once else ""
         if course.harmed is None:
-            outcome.problem = outcome.problem or "the step was never reached: nothing was harmed"
+            outcome.problem = outcome.problem or "the step was never reached: no fault was injected"
             return
         outcome.open_records = sum(course.read_to.values()) - sum(course.committed.values())
         outcome.recovery_seconds = round(course.recovery_seconds, 1)
@@ -469,8 +469,8 @@ spec:
         if balance.lost or balance.phantoms:
             outcome.problem = f"{balance.lost} records lost, {balance.phantoms} invented"
         elif strange:
-            excuse = "" if self._case.exactly_once else " and were not open"
-            outcome.problem = f"{len(strange)} records came twice{excuse}: {strange[0]} …"
+            excuse = "" if self._case.exactly_once else " and were not in flight"
+            outcome.problem = f"{len(strange)} records were duplicated{excuse}: {strange[0]} …"
         elif broken:
             outcome.problem = broken
         elif outcome.recovery_seconds > late:
@@ -489,5 +489,5 @@ spec:
         if self._case.target == "file":  # Readers of files can see uncommitted rows.
             return ""
         if reader.gone:
-            return f"the reader has seen {len(reader.gone)} rows that were taken back"
+            return f"the reader has seen {len(reader.gone)} rows that were rolled back"
         return f"the reader has seen {reader.twice} records twice" if reader.twice else ""
