@@ -165,7 +165,7 @@ async def test_a_late_commit_does_not_count_for_the_source_that_took_its_id(flig
 
 async def test_exactly_once_reuses_an_id_only_when_drained(flights):
     await flights.start("exactly-once", "in count sum out")
-    assert "wait until it is Stopped" in rejection(
+    assert "the pipeline is Stopped, then apply" in rejection(
         await flights.apply("in sum=count<count count=sum<sum out")
     )
 
