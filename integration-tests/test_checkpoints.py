@@ -1,4 +1,4 @@
-"""A checkpoint has a pipeline's positions and what its transforms remember, and gives both back."""
+"""A checkpoint saves and restores a pipeline's positions and its transforms' state."""
 
 from __future__ import annotations
 
@@ -71,12 +71,12 @@ async def counting(folder: Path) -> AsyncIterator[tuple[Deployment, sqlite3.Conn
 
 
 def command_line(running: Deployment, *words: str) -> list[str]:
-    """`conveyor`, with less patience."""
+    """Return a `conveyor` command line with shorter timeouts."""
     return [sys.executable, "-c", SHORT_PAUSE, "--endpoint", running.cluster.endpoints, *words]
 
 
 async def more_records(table: sqlite3.Connection) -> None:
-    """Wait until the sink has written some."""
+    """Wait until the sink has written more records."""
 
     def written() -> int:
         return sum(row[0] for row in table.execute("SELECT records FROM sums"))
@@ -86,7 +86,7 @@ async def more_records(table: sqlite3.Connection) -> None:
 
 
 async def to_the_end(running: Deployment, folder: Path) -> dict[str, int]:
-    """Have the source end; return how many records each partition has had."""
+    """Stop the source, and return each partition's record count."""
     (folder / "enough").touch()
     await running.wait_for_phase("sums", "Completed", timeout_seconds=90)
     return {part: int((folder / f"enough-{part}").read_text()) for part in "ab"}
@@ -101,12 +101,12 @@ def assert_once(table: sqlite3.Connection, starts: dict[str, int], ends: dict[st
 
 
 def offsets_of(described: dict[str, Any]) -> dict[str, int]:
-    """Where the partitions stand in a checkpoint."""
+    """Return each partition's offset in a checkpoint."""
     return {one["partition"]: one["ordinal"] for one in described["positions"]}
 
 
 async def killed_while_it_rests(running: Deployment, *words: str) -> None:
-    """Begin a checkpoint, and kill the command when the pipeline rests for it."""
+    """Start a checkpoint, and kill the command once it has paused the pipeline."""
     command = await asyncio.create_subprocess_exec(*command_line(running, *words))
     while (await running.admin.pipeline_status("sums")).summary.enabled:
         assert command.returncode is None, "it has ended before it was seen to rest"
@@ -116,9 +116,7 @@ async def killed_while_it_rests(running: Deployment, *words: str) -> None:
 
 
 async def test_a_pipeline_goes_back_to_a_checkpoint(tmp_path: Path) -> None:
-    """The transform numbers records. After a restore it goes on with the next number of that time,
-    at the offset that had it, and a stage that was added since then has gone.
-    """
+    """A restore resets the state and offsets, and removes a stage that was added later."""
     saved = tmp_path / "saved"
     async with counting(tmp_path) as (running, table):
         await running.apply(PIPELINE.replace("label, ", ""))
@@ -144,7 +142,7 @@ async def test_a_pipeline_goes_back_to_a_checkpoint(tmp_path: Path) -> None:
         await more_records(table)
         await running.conveyor("pause", "sums")
         await running.wait_for_phase("sums", "Stopped")
-        with table:  # what sinks have written is for the operator to remove
+        with table:  # The operator must remove what sinks have written.
             table.execute("DELETE FROM sums")
         told_so = await running.conveyor("checkpoint", "restore", told["name"], "--document")
         assert "stays paused" in told_so
@@ -164,8 +162,10 @@ async def test_a_pipeline_goes_back_to_a_checkpoint(tmp_path: Path) -> None:
 
 @pytest.mark.long
 async def test_no_checkpoint_counts_records_twice_after_a_crash(tmp_path: Path) -> None:
-    """While routers are away, records go on and positions do not. When the source's sidecar dies
-    then, its transform remembers what is going to be read again. `label` stands between them.
+    """A checkpoint waits until the positions have caught up with the state after a crash.
+
+    During a router outage, records flow but positions are not committed. If the source's sidecar
+    then dies, the state already includes records that will be read again.
     """
     async with counting(tmp_path) as (running, table):
 
@@ -194,7 +194,7 @@ async def test_no_checkpoint_counts_records_twice_after_a_crash(tmp_path: Path) 
 
 
 async def with_more_transforms(running: Deployment, table: sqlite3.Connection) -> None:
-    """Have the pipeline run with `count` alone, and the transforms of later versions there."""
+    """Run the pipeline with only `count`, and register the transforms of later versions."""
     running.cluster.add_service("added", app("added_transforms"))
     running.cluster.start()
     await running.wait_for_services(len(STAGES) + 3)
@@ -203,7 +203,7 @@ async def with_more_transforms(running: Deployment, table: sqlite3.Connection) -
 
 
 def switch_to(folder: Path, steps: str, watch: str = "4s") -> list[str]:
-    """The words that switch to a version with these steps."""
+    """Return the arguments that switch to a version with these steps."""
     path = folder / "new.yaml"
     path.write_text(PIPELINE.replace("label, count", steps))
     return ["switch", "-f", f"{path}", "--to", f"{folder}/savepoints", "--watch", watch]
@@ -215,7 +215,7 @@ async def stages_of(running: Deployment) -> list[str]:
 
 
 def data_in(said: str) -> dict[str, Any]:
-    """What a command has printed before its remarks."""
+    """Return the JSON at the start of a command's output."""
     found: dict[str, Any] = json.JSONDecoder().raw_decode(said)[0]
     return found
 
@@ -223,9 +223,9 @@ def data_in(said: str) -> dict[str, Any]:
 @pytest.mark.long
 @pytest.mark.timeout(400)
 async def test_a_version_that_does_not_run_is_taken_back(tmp_path: Path) -> None:
-    """Whether it cannot start, makes dead letters or is stuck, no record is lost or counted twice.
+    """A version that is pending, dead-letters or stalls is rolled back without loss or duplicates.
 
-    `tally` has had records in those versions, and knows none of them when a good one has it.
+    The state that `tally` built in those versions is discarded.
     """
     async with counting(tmp_path) as (running, table):
         await with_more_transforms(running, table)
@@ -242,7 +242,7 @@ async def test_a_version_that_does_not_run_is_taken_back(tmp_path: Path) -> None
                 True,
             ), said
             is_whole = bool(re.search(r"count: restored \d+ state entries", said))
-            assert is_whole == (last == "stuck"), "with records under way no differences are known"
+            assert is_whole == (last == "stuck"), "records in flight force a full restore"
             assert await stages_of(running) == ["count"]
             await more_records(table)
         told = data_in(await running.conveyor(*switch_to(tmp_path, "count, tally"), "-o", "json"))
@@ -261,8 +261,11 @@ async def test_a_version_that_does_not_run_is_taken_back(tmp_path: Path) -> None
 @pytest.mark.long
 @pytest.mark.timeout(400)
 async def test_a_switch_may_be_killed_and_its_savepoint_outlives_it(tmp_path: Path) -> None:
-    """Killed at rest, the old version goes on; later, the new one; while going back, it has said
-    how. The savepoint of the old version is then restored into the new one.
+    """A switch can be killed at any phase, and its savepoint restores into the new version.
+
+    If it is killed while the pipeline is paused, the old version resumes. If it is killed later,
+    the new version keeps running. If it is killed during a rollback, it has printed the command
+    that completes it.
     """
 
     async def killed_at(line: str, *words: str) -> str:
@@ -319,7 +322,7 @@ async def test_a_switch_may_be_killed_and_its_savepoint_outlives_it(tmp_path: Pa
 async def test_a_store_that_is_missing_or_slow_stops_checkpoints_alone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
 ) -> None:
-    """An S3 server is not there, then comes, then stands still; `why` and `status` say which."""
+    """A missing or frozen S3 server stops only checkpoints, and `why` and `status` report it."""
     keys = {**CREDENTIALS, "AWS_REGION": REGION}
     for name, value in keys.items():
         monkeypatch.setenv(name, value)
@@ -381,7 +384,7 @@ async def test_a_store_that_is_missing_or_slow_stops_checkpoints_alone(
 
 
 def with_stages(**changed: dict[str, str]) -> str:
-    """`PIPELINE` without `label`, with other keys in the stages that these services run."""
+    """Return `PIPELINE` without `label`, with overrides for the named stages."""
     kinds = {"endless": "source", "count": "transform", "sums": "sink"}
     stages = [{"id": name, kind: name, **changed.get(name, {})} for name, kind in kinds.items()]
     edges = [{"from": one["id"], "to": other["id"]} for one, other in pairwise(stages)]
@@ -398,27 +401,27 @@ async def applied_with_reset(running: Deployment, folder: Path, manifest: str) -
 async def switched_to(
     running: Deployment, folder: Path, manifest: str, *options: str
 ) -> tuple[int, str]:
-    """What a switch to a manifest ends with, and says."""
+    """Switch to a manifest, and return the exit code and output."""
     words = switch_to(folder, "", "2s")
     (folder / "new.yaml").write_text(manifest)
     return await running.said(*words, *options)
 
 
 async def paused(running: Deployment) -> None:
-    """Have the pipeline rest."""
+    """Pause the pipeline and wait until it has drained."""
     await running.conveyor("pause", "sums")
     await running.wait_for_phase("sums", "Stopped")
 
 
 async def saved_in(running: Deployment, folder: Path) -> dict[str, Any]:
-    """Take a checkpoint, and return what is told of it."""
+    """Take a checkpoint, and return its JSON description."""
     words = "checkpoint", "trigger", "sums", "--to", f"{folder}/saved/", "-o", "json"
     return data_in(await running.conveyor(*words))
 
 
 @pytest.mark.long
 async def test_a_source_that_was_taken_back_begins_anew(tmp_path: Path) -> None:
-    """What it has read in a version that is undone comes again with the next one."""
+    """Records read by a rolled-back version of a source are read again by the next version."""
     renamed = with_stages(endless={"id": "renamed"})
     async with counting(tmp_path) as (running, table):
         await running.apply(with_stages())
@@ -440,7 +443,7 @@ async def test_a_source_that_was_taken_back_begins_anew(tmp_path: Path) -> None:
 
 
 async def with_next_version(running: Deployment, table: sqlite3.Connection, state: Path) -> None:
-    """Have the pipeline run, and `recount` there with its state in this file."""
+    """Run the pipeline, and register `recount` with its state in the given file."""
     running.cluster.add_service("next", app("next_version"), {"COUNT_STATE": f"{state}"})
     running.cluster.start()
     await running.wait_for_services(len(STAGES) + 2)
@@ -449,14 +452,14 @@ async def with_next_version(running: Deployment, table: sqlite3.Connection, stat
 
 
 async def database_of(running: Deployment, stage: str) -> str:
-    """The name that routers have recorded."""
+    """Return the database name that the routers have recorded for a stage."""
     status = await running.admin.pipeline_status("sums")
     return next(one.database for one in status.stages if one.stage == stage)
 
 
 @pytest.mark.long
 async def test_a_restore_that_is_refused_empties_no_state(tmp_path: Path) -> None:
-    """The stage has a service with another name since the checkpoint, and the former is gone."""
+    """A restore that is rejected because the stage's old service is gone keeps the state."""
     async with counting(tmp_path) as (running, table):
         await with_next_version(running, table, tmp_path / "counts.sqlite")
         await paused(running)
@@ -478,7 +481,7 @@ async def test_a_restore_that_is_refused_empties_no_state(tmp_path: Path) -> Non
 async def test_a_renamed_service_needs_the_same_database(
     tmp_path: Path, state: str, code: int
 ) -> None:
-    """With another one nothing rests, and the old version goes on."""
+    """A switch to a service with another database is rejected before the pipeline pauses."""
     async with counting(tmp_path) as (running, table):
         await with_next_version(running, table, tmp_path / state)
         renamed = with_stages(count={"transform": "recount"})
@@ -490,7 +493,7 @@ async def test_a_renamed_service_needs_the_same_database(
 
 @pytest.mark.long
 async def test_a_restore_moves_a_state_off_an_abandoned_database(tmp_path: Path) -> None:
-    """Though the instance that has it is still there. One with a copy of the file is named."""
+    """A restore moves state off an abandoned database, and rejects two copies of one database."""
     async with counting(tmp_path) as (running, table):
         await running.apply(with_stages())
         await more_records(table)
@@ -518,7 +521,7 @@ async def test_a_restore_moves_a_state_off_an_abandoned_database(tmp_path: Path)
 
 @pytest.mark.long
 async def test_going_back_says_that_a_moved_sink_waits(tmp_path: Path) -> None:
-    """With what the command advises, no record is lost or counted twice."""
+    """Following the rollback's advice for a moved sink loses and duplicates no record."""
     async with counting(tmp_path) as (running, table):
         await with_next_version(running, table, tmp_path / "other.sqlite")
         sink = {"sink": "elsewhere", "abandonDatabase": await database_of(running, "sums")}

@@ -1,4 +1,4 @@
-"""What goes wrong in user code decides about its record, never about the service."""
+"""An error in user code affects only its record, not the service."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ metadata: {name: rows}
 spec: {source: rows, steps: [looked-up], sink: shown}
 """
 QUICK_S = 20.0
-"""Less than any call's time-out, of which each lost answer would cost one."""
+"""Shorter than a call timeout, which a lost response would cost."""
 
 
 async def test_values_and_connections_stop_nobody(tmp_path: Path) -> None:
-    """A value without a form is a dead letter that tells its field; a lost connection, a retry."""
+    """An invalid value is dead-lettered with its field name, and a lost connection is retried."""
     environment = {
         "OUTPUT_DIRECTORY": str(tmp_path),
         "HEARTBEAT_INTERVAL_SECS": "1",
