@@ -1,4 +1,4 @@
-"""A future gets the result of its very entry, or an error; none is left behind."""
+"""Each future gets its own entry's result or an error, and none is left pending."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def proposed(first: int, last: int, term: int) -> Proposed:
 
 
 async def test_frames_find_the_futures_of_their_entries() -> None:
-    """Also when a batch was cut into several frames, and when another's frames lie between."""
+    """Futures are matched to entries across split batches and unrelated frames."""
     waiters = Waiters()
     one, two = futures(4), futures(2)
     waiters.add(1, proposed(5, 8, 3), one)
@@ -42,7 +42,7 @@ async def test_frames_find_the_futures_of_their_entries() -> None:
 
 
 async def test_another_terms_entry_at_the_index_is_nobodys() -> None:
-    """9/2 was replaced by 9/3: its proposer must not get the other command's result."""
+    """A proposer whose entry was replaced does not get the replacement's result."""
     waiters = Waiters()
     mine = futures(1)
     waiters.add(1, proposed(9, 9, 2), mine)
@@ -53,7 +53,7 @@ async def test_another_terms_entry_at_the_index_is_nobodys() -> None:
 
 
 async def test_a_finished_batch_keeps_its_results() -> None:
-    """`Applied` ends the batch; cancelled futures and given results stay as they are."""
+    """`Applied` ends a batch without changing futures that are cancelled or resolved."""
     waiters = Waiters()
     mine = futures(2)
     waiters.add(1, proposed(1, 2, 1), mine)
@@ -65,7 +65,7 @@ async def test_a_finished_batch_keeps_its_results() -> None:
 
 
 async def test_at_the_end_everybody_is_told() -> None:
-    """No waiter is left behind when the node stops."""
+    """Stopping the node fails every pending future."""
     waiters = Waiters()
     mine = futures(3)
     waiters.add(1, proposed(1, 2, 1), mine[:2])
@@ -78,7 +78,7 @@ async def test_at_the_end_everybody_is_told() -> None:
 
 @pytest.mark.virtual_time
 async def test_deadlines_end_what_was_not_answered_and_nothing_else() -> None:
-    """One timer for all: answered futures keep their results, the others learn that time is up."""
+    """The shared timer fails only the futures that are still pending."""
     deadlines = Deadlines(0.02)
     mine = futures(5)
     for future in mine[:4]:

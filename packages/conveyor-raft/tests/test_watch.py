@@ -1,4 +1,4 @@
-"""Watchers see levels: the newest value, no backlog, no gap, and an end."""
+"""Watchers get the newest value without a backlog, and end when the node stops."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def applied(index: int) -> Applied:
 
 
 async def test_the_level_of_now_comes_first_and_bursts_become_one_event() -> None:
-    """Whatever happened while the watcher was busy is one event with the newest value."""
+    """A watcher starts with the current values, and a burst collapses into the newest one."""
     watchers = Watchers(10)
     watcher = watchers.add(level(1), applied(5))
     assert [await anext(watcher), await anext(watcher)] == [level(1), applied(5)]
@@ -34,7 +34,7 @@ async def test_the_level_of_now_comes_first_and_bursts_become_one_event() -> Non
 
 
 async def test_a_waiting_watcher_is_woken_and_ended() -> None:
-    """The end of the node ends the iteration, for new watchers as well."""
+    """Stopping the node ends the iteration, also for watchers that are added later."""
     watchers = Watchers(10)
     watcher = watchers.add(level(1), applied(0))
     seen = []
@@ -55,7 +55,7 @@ async def test_a_waiting_watcher_is_woken_and_ended() -> None:
 
 
 async def test_watchers_are_bounded_and_forgotten_with_their_owner() -> None:
-    """One too many is refused; one that nobody refers to any more leaves its place."""
+    """Watchers beyond the limit are rejected, and a garbage-collected one frees its slot."""
     watchers = Watchers(2)
     kept = [watchers.add(level(1), applied(0)) for _ in range(2)]
     with pytest.raises(Busy, match="watchers_max"):

@@ -1,4 +1,4 @@
-"""Who cannot keep up says so, hands over, and leaves campaigning to others, for a while."""
+"""An overloaded node reports it, transfers leadership and delays its campaigns."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ LATE_MS = 10_000
 
 
 def make(**settings: int) -> Driver:
-    """Return a driver that nobody runs: the test gives it its turns and the time."""
+    """Return a driver whose steps and clock the test controls."""
     members = (Member(NodeId(1), "a"), Member(NodeId(2), "b"), Member(NodeId(3), "c"))
     driver = Driver(
         RaftConfig(node_id=1, **settings),
@@ -77,7 +77,7 @@ def look(driver: Driver, *late: int, now_ms: int = 0) -> None:
 
 
 async def test_one_late_turn_is_told_and_no_trouble() -> None:
-    """Garbage is collected, disks are mounted: once is nothing."""
+    """A single stall is reported but does not mark the node as strained."""
     driver = make()
     look(driver, 0, LATE_MS, 0, 0)
     assert told(driver, RaftEvent.LOOP_STALLED) == 1
@@ -88,7 +88,7 @@ async def test_one_late_turn_is_told_and_no_trouble() -> None:
 
 
 async def test_several_are_a_trouble_until_none_was_seen_for_as_long() -> None:
-    """And while it lasts, the node does not campaign."""
+    """Repeated stalls stop the node from campaigning until ten checks are on time."""
     driver = make()
     look(driver, LATE_MS, 0, LATE_MS, 0, LATE_MS)
     assert driver.watchdog.strained
@@ -104,7 +104,7 @@ async def test_several_are_a_trouble_until_none_was_seen_for_as_long() -> None:
 
 
 async def test_where_all_are_slow_somebody_campaigns() -> None:
-    """After ten election timeouts a trouble is no excuse any more, though it is still told."""
+    """A strained node may campaign after ten election timeouts, in case all nodes are slow."""
     driver = make(election_timeout_max_ms=1_000)
     look(driver, *[LATE_MS] * 5)
     look(driver, LATE_MS, now_ms=9_999)
@@ -118,7 +118,7 @@ async def test_where_all_are_slow_somebody_campaigns() -> None:
 
 
 async def test_the_limit_is_a_setting() -> None:
-    """The default is the shortest election timeout."""
+    """`loop_lag_max_ms` sets the limit, which defaults to the minimum election timeout."""
     assert make().watchdog._late_max_ms == 150
     driver = make(loop_lag_max_ms=20)
     look(driver, 21, 20)
@@ -129,7 +129,7 @@ async def test_the_limit_is_a_setting() -> None:
 
 
 async def test_a_leader_in_trouble_hands_over_once_in_a_while() -> None:
-    """Somebody else leads, and it is not asked to give leadership back and forth."""
+    """A strained leader transfers leadership, but not repeatedly."""
     async with memory_cluster(3, KeyValueStateMachine) as nodes:
         leader = await wait_for_leader(nodes)
         driver = driver_of(leader)
@@ -145,7 +145,7 @@ async def test_a_leader_in_trouble_hands_over_once_in_a_while() -> None:
 
 
 async def test_a_leader_whose_application_is_silent_hands_over() -> None:
-    """What is agreed would not be applied there."""
+    """A leader transfers leadership when its application stops applying entries."""
     async with memory_cluster(3, KeyValueStateMachine) as nodes:
         leader = await wait_for_leader(nodes)
         watchdog = driver_of(leader).watchdog
@@ -162,7 +162,7 @@ async def test_a_leader_whose_application_is_silent_hands_over() -> None:
 
 
 async def test_a_cluster_of_one_leads_on() -> None:
-    """There is nobody to hand over to."""
+    """A strained sole voter keeps leading."""
     async with memory_cluster(1, KeyValueStateMachine) as (node,):
         look(driver_of(node), *[LATE_MS] * 10)
         assert node.is_leader
@@ -175,7 +175,7 @@ def message() -> Message:
 
 
 async def test_a_full_inbox_refuses_whatever_comes() -> None:
-    """Messages are dropped and counted, callers told to come back; half full is a trouble."""
+    """A half-full inbox strains the node, and a full one drops messages and raises Busy."""
     driver = make(inbox_messages_max=16)
     driver.receive([message()] * 9)
     look(driver, 0)
@@ -193,7 +193,7 @@ async def test_a_full_inbox_refuses_whatever_comes() -> None:
 
 
 async def test_who_stood_still_judges_its_lease_before_it_answers() -> None:
-    """What was asked after a stall is answered by the clock of after the stall."""
+    """A lease read after a stall checks the lease against the current time."""
     async with memory_cluster(3, KeyValueStateMachine, lease_reads=True) as nodes:
         leader = await wait_for_leader(nodes)
         await leader.propose(KeyValueCommand.put("a", b"1"))
@@ -214,7 +214,7 @@ async def lease_read(node: RaftNode) -> bytes | None:
 
 
 async def test_a_watchdog_sees_its_own_loop() -> None:
-    """The periodic look of a running node measures; a healthy one has no trouble."""
+    """A running node's watchdog checks the event loop periodically."""
     async with memory_cluster(1, KeyValueStateMachine) as (node,):
         watchdog = driver_of(node).watchdog
         async with asyncio.timeout(10):
@@ -229,7 +229,7 @@ def stand_still(begun: threading.Event, end: threading.Event) -> None:
 
 
 async def test_the_witness_names_the_line() -> None:
-    """Once for each stall; a sign of life takes the note away."""
+    """The tracer reports a stall's location once, and the next beat clears it."""
     begun, end = threading.Event(), threading.Event()
     thread = threading.Thread(target=stand_still, args=(begun, end))
     thread.start()
@@ -250,7 +250,7 @@ async def test_the_witness_names_the_line() -> None:
 
 
 async def test_the_witness_ends_with_its_node() -> None:
-    """No thread is left behind."""
+    """The tracer's thread ends with its context."""
     with LoopStallTracer(0.01) as witness:
         assert witness._thread.is_alive()
         wait_until(lambda: bool(witness._seen))
@@ -260,7 +260,7 @@ async def test_the_witness_ends_with_its_node() -> None:
 
 
 def wait_until(condition: Callable[[], bool]) -> None:
-    """Hold the loop up until it is so, as bad code does."""
+    """Block the event loop until the condition holds."""
     event = threading.Event()
     for _ in range(10_000):
         if condition():

@@ -1,4 +1,4 @@
-"""The storage lane on a real log: who has a turn, and who hears of it."""
+"""The storage writer on a real log: scheduling of writes and chores, and failures."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ async def storage(tmp_path: Path) -> AsyncIterator[SQLiteLogStorage]:
 async def test_writes_without_a_pause_keep_no_chore_waiting(
     storage: SQLiteLogStorage, frame: BuildFrame
 ) -> None:
-    """Each write is handed over while the one before is reported, as a busy driver does."""
+    """Chores interleave with writes even when each write immediately follows the last."""
     ended = asyncio.Event()
     chores_at: list[int] = []
 
@@ -55,7 +55,7 @@ async def test_writes_without_a_pause_keep_no_chore_waiting(
         if number == WRITES:
             ended.set()
             return
-        vote = HardState(Term(1), NodeId(1)) if number % 7 == 0 else None  # no mere append
+        vote = HardState(Term(1), NodeId(1)) if number % 7 == 0 else None  # Not just an append.
         lane.submit(write_of(number + 1, frame(number + 1), vote))
 
     async def chore() -> bool:
@@ -67,7 +67,7 @@ async def test_writes_without_a_pause_keep_no_chore_waiting(
         lane.submit(write_of(1, frame(1)))
         lane.add_chore(chore)
         await ended.wait()
-        assert chores_at == sorted(set(chores_at))  # a write comes between two of them
+        assert chores_at == sorted(set(chores_at))  # Writes and chores alternate.
         assert len(chores_at) == 5
         assert chores_at[-1] < WRITES
         assert storage.last_index() == lane.flushes == WRITES
@@ -76,7 +76,7 @@ async def test_writes_without_a_pause_keep_no_chore_waiting(
 async def test_a_write_that_fails_ends_the_lane(
     storage: SQLiteLogStorage, frame: BuildFrame
 ) -> None:
-    """Also one that no task waits for: here the connection is gone."""
+    """A failed write stops the writer, even if no task is waiting for it."""
     reported: list[int] = []
     lane = StorageWriter(storage, reported.append, lambda reason: None, 60.0)
     with pytest.raises(ExceptionGroup, match="TaskGroup") as raised:

@@ -1,4 +1,4 @@
-"""Where a core awaits others, or entries, it is told some things without a turn behind them."""
+"""The driver can safely skip a turn while the core waits for peers or entries."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ INPUTS = (
 
 
 def is_told_aside(name: str, arguments: tuple[Any, ...]) -> bool:
-    """Whether the driver looks after this input if there is anything to do; as it does there."""
+    """Return whether the driver may skip the turn after this input."""
     return name == "on_written" or (name == "step" and isinstance(arguments[0].body, AppendAck))
 
 
 def test_the_turn_that_is_left_out_would_have_nothing_to_do(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """In simulated clusters with faults, on every node, whenever the core awaits others."""
-    quiet: dict[RaftCore, set[bool]] = {}  # with which `write` a turn would have nothing to do
+    """In simulations with faults, every turn that could be skipped has an empty output."""
+    quiet: dict[RaftCore, set[bool]] = {}  # The `write` values for which a turn is empty.
     seen: Counter[str] = Counter()
 
     def watch(name: str) -> None:

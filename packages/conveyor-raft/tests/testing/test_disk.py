@@ -23,7 +23,7 @@ def disk() -> SimulatedDisk:
 
 
 def test_a_crash_keeps_a_prefix_of_what_was_on_its_way(disk):
-    """Each write whole; nothing behind the first lost one."""
+    """A crash keeps whole writes up to the first lost one."""
     for number in (1, 2, 3):
         disk.submit(write(number, frame(number + 1, 1), vote=HardState(number, None)), 0)
     assert disk.complete() == 1
@@ -35,7 +35,7 @@ def test_a_crash_keeps_a_prefix_of_what_was_on_its_way(disk):
 
 
 def test_truncation_replaces_the_end(disk):
-    """In the middle of a frame, in one write with what follows."""
+    """One write can truncate in the middle of a frame and append new entries."""
     disk.submit(write(1, frame(2, 1, 4)), 0)
     disk.submit(write(2, frame(4, 2), cut=4), 0)
     disk.complete()
@@ -48,7 +48,7 @@ def test_truncation_replaces_the_end(disk):
 
 
 def test_a_snapshot_covers_what_it_replaces(disk):
-    """Received with the deletion of the log, or built here and followed by compaction."""
+    """Both received and local snapshots cover the entries that they replace."""
     meta = SnapshotMeta(9, 3, 0, Membership((Member(1, "a"),)))
     disk.submit(write(1, frame(10, 3), snapshot=meta, cut=1), 77)
     disk.complete()
@@ -65,14 +65,14 @@ def test_a_snapshot_covers_what_it_replaces(disk):
 
 
 def test_a_hole_is_noticed(disk):
-    """A core that skips an entry is a core with a bug."""
+    """A write that leaves a gap in the log fails an assertion."""
     disk.submit(write(1, frame(5, 1)), 0)
     with pytest.raises(AssertionError, match="leaves a hole"):
         disk.complete()
 
 
 def test_a_lost_snapshot_takes_the_log_behind_it_along():
-    """But not one that begins with the first entry; the node is suspect either way."""
+    """Losing a snapshot drops the log that depends on it and makes the node suspect."""
     whole = SimulatedDisk(LoadedState())
     whole.snapshot, whole.hard_state = object(), HardState(3, 1)
     whole.lose_snapshot(vote=False)

@@ -1,4 +1,4 @@
-"""What no honest node would send: tried for ten seconds here, for an hour by the command."""
+"""A short run of the fuzzer, which sends messages that no correct node would."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ APPEND = Message(
 
 
 def test_nothing_that_is_promised_breaks():
-    """Each kind of attack was made, and every rule of the simulator held."""
+    """Every kind of bad input is tried, and all simulator invariants hold."""
     tried = Counter()
     assert [run_case(case, tried) for case in range(6)] == [""] * 6
     for kind in ("foreign", "refused", "again", "stranger", "forged", "damaged", "lies"):
@@ -47,14 +47,14 @@ def test_nothing_that_is_promised_breaks():
 
 
 def test_a_gate_that_lets_everything_through_is_noticed(monkeypatch):
-    """A core that does not look at the envelope."""
+    """The fuzzer detects a core that does not check the envelope."""
     monkeypatch.setattr("conveyor_raft.core.envelope.is_meant", lambda *_: True)
     failures = (run_case(case, Counter()) for case in range(20))
     assert any("foreign messages change nothing" in failure for failure in failures)
 
 
 def test_strangers_that_are_counted_are_noticed(monkeypatch):
-    """A leader that counts what a stranger has stored as if a member had."""
+    """The fuzzer detects a leader that counts acknowledgements from non-members."""
 
     def of_anybody(self, replica, message, session):
         return self.progress.get(message.sender) or next(iter(self.progress.values()), None)
@@ -65,7 +65,7 @@ def test_strangers_that_are_counted_are_noticed(monkeypatch):
 
 
 def test_a_decoder_that_raises_something_else_is_noticed(monkeypatch):
-    """Only two errors are documented."""
+    """The fuzzer detects a decoder that raises an undocumented exception."""
 
     def decode(data):
         raise IndexError("short")
@@ -76,7 +76,7 @@ def test_a_decoder_that_raises_something_else_is_noticed(monkeypatch):
 
 
 def test_a_case_is_repeated_by_its_number(capsys, monkeypatch):
-    """The command says so where one fails."""
+    """A failing case prints a command that replays it."""
     assert main(["--case", "3"]) == 0
     assert "case 3: everything was as promised" in capsys.readouterr().out
     monkeypatch.setattr("conveyor_raft.core.envelope.is_meant", lambda *_: True)
@@ -91,21 +91,21 @@ def test_a_case_is_repeated_by_its_number(capsys, monkeypatch):
 
 
 def test_a_case_that_does_not_end_has_failed(capsys, monkeypatch):
-    """After so much CPU; a machine that is busy with something else is no failure."""
+    """A case fails when it exceeds its CPU time limit, regardless of machine load."""
     monkeypatch.setattr("conveyor_raft.testing.fuzzing._CASE_SECONDS_MAX", 0.05)
     assert main(["--minutes", "0", "--seed", "5"]) == 1
     assert "TimeoutError: the case has taken 0.05 s of CPU" in capsys.readouterr().out
 
 
 def test_the_command_says_what_it_tried(capsys):
-    """How many cases, and how often each kind of attack."""
+    """The command reports the number of cases and of each kind of input."""
     assert main(["--minutes", "0", "--seed", "5"]) == 0
     out = capsys.readouterr().out
     assert re.search(r"1 cases from 5 on, 0 failed\n  .*foreign [\d,]+, .*stranger", out)
 
 
 def test_a_fork_changes_nothing_in_what_it_was_made_of():
-    """Whatever it is told."""
+    """Inputs to a forked core do not affect the original."""
     world = World(next(seed for seed in range(99) if World(seed).knobs.nodes == 3))
     Clients(world)
     while not any(node.core.commit_index > 5 for node in world.nodes.values()):
@@ -122,7 +122,7 @@ def test_a_fork_changes_nothing_in_what_it_was_made_of():
 
 
 def test_changed_fields_are_messages_still():
-    """Of the same types, and hardly ever the same."""
+    """Mutated messages are varied and still parse."""
     changed = set()
     for seed in range(200):
         wire = codec.encode_message(APPEND)
@@ -135,7 +135,7 @@ def test_changed_fields_are_messages_still():
 
 
 def test_damage_is_of_every_kind():
-    """Also of nothing at all."""
+    """`damage` produces varied results and accepts empty input."""
     results = {damage(b"0123456789", Chance(seed)) for seed in range(200)}
     assert len(results) > 100
     assert all(isinstance(damage(b"", Chance(seed)), bytes) for seed in range(50))

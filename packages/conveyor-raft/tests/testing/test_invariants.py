@@ -1,4 +1,4 @@
-"""Each rule can fail: a core, a disk or a claim that breaks it is named by it."""
+"""Each simulator invariant detects a violation and reports it by name."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def broken(rule):
 
 
 def test_a_vote_that_changes_within_its_term(world):
-    """In memory, and against what the disk has."""
+    """A vote that changes within its term violates "nothing goes back"."""
     node = follower_of(world)
     node.core._replica.voted_for = NodeId(3 if node.core.voted_for != 3 else 1)
     with broken("nothing goes back"):
@@ -56,7 +56,7 @@ def test_a_vote_that_changes_within_its_term(world):
 
 
 def test_a_restart_that_forgets_the_vote(world):
-    """The disk is asked, whatever the process believes."""
+    """A vote that is on disk but forgotten after a restart is a violation."""
     node = leader_of(world)
     world.kill(node)
     node.start(world.local(node))
@@ -66,7 +66,7 @@ def test_a_restart_that_forgets_the_vote(world):
 
 
 def test_a_term_that_goes_back(world):
-    """Within a life."""
+    """A term that decreases without a restart is a violation."""
     node = follower_of(world)
     node.core._replica.term = Term(node.core.term - 1)
     with broken("nothing goes back"):
@@ -74,7 +74,7 @@ def test_a_term_that_goes_back(world):
 
 
 def test_indexes_out_of_order(world):
-    """Nothing is applied that is not committed."""
+    """Applying an uncommitted entry is a violation."""
     node = follower_of(world)
     node.core._replica.applied_index = LogIndex(node.core.commit_index + 1)
     with broken("indexes are ordered"):
@@ -82,7 +82,7 @@ def test_indexes_out_of_order(world):
 
 
 def test_a_snapshot_ahead_of_what_was_applied(world):
-    """Unless it is being installed, and then its bytes are at hand."""
+    """A snapshot beyond the applied index is a violation unless it is being installed."""
     node = leader_of(world)
     meta = node.core.describe_snapshot(node.core.applied_index)
     node.core._replica.snapshot = meta
@@ -93,7 +93,7 @@ def test_a_snapshot_ahead_of_what_was_applied(world):
 
 
 def test_a_write_that_deletes_what_is_committed(world):
-    """Unless the same write puts it there again."""
+    """Truncating a committed entry is a violation unless the same write restores it."""
     node = follower_of(world)
     commit = node.core.commit_index
     write = Write(99, None, None, commit, ())
@@ -104,7 +104,7 @@ def test_a_write_that_deletes_what_is_committed(world):
 
 
 def test_an_older_snapshot_in_the_place_of_the_log(world):
-    """What is committed behind it would be gone."""
+    """Replacing the log with a snapshot below the commit index is a violation."""
     node = follower_of(world)
     applied = node.core.applied_index
     meta = replace(node.core.describe_snapshot(applied), index=LogIndex(applied - 1))
@@ -115,7 +115,7 @@ def test_an_older_snapshot_in_the_place_of_the_log(world):
 
 @pytest.mark.parametrize("on_disk", [True, False])
 def test_two_logs_that_differ(world, on_disk):
-    """Wherever they do: the whole logs are compared every now and then."""
+    """A differing payload, on disk or in memory, violates log matching."""
     node = follower_of(world)
     frames = node.disk.frames if on_disk else node.core._replica.log._frames
     frame = frames[1]
@@ -126,7 +126,6 @@ def test_two_logs_that_differ(world, on_disk):
 
 
 def test_the_whole_logs_are_compared_every_five_hundred_events(world, monkeypatch):
-    """Which is when an event comes that has nothing to do with the damage."""
     compared = []
     monkeypatch.setattr(Agreed, "compare", lambda *arguments: compared.append(arguments))
     before = world.events
@@ -136,7 +135,7 @@ def test_the_whole_logs_are_compared_every_five_hundred_events(world, monkeypatc
 
 
 def test_one_entry_behind_two_others():
-    """The entry before belongs to what must match."""
+    """The same entry after two different predecessors violates log matching."""
     agreed = Agreed()
     frame = Frame.build(LogIndex(5), Term(2), 0, EntryKind.COMMAND, [b"a", b"b"])
     agreed.register(frame, 1)
@@ -147,7 +146,7 @@ def test_one_entry_behind_two_others():
 
 
 def test_a_message_of_a_term_that_is_not_durable(world):
-    """Whatever it says."""
+    """Sending a message in a term that is not yet durable is a violation."""
     node = leader_of(world)
     node.disk.hard_state = HardState(Term(node.core.term - 1), None)
     message = Message(*node.identity, NodeId(2), node.core.term, Heartbeat(1, LogIndex(0)))
@@ -156,7 +155,7 @@ def test_a_message_of_a_term_that_is_not_durable(world):
 
 
 def test_a_suspect_node_that_is_trusted_too_early(world):
-    """What was committed when it asked must be on its disk."""
+    """Trusting a suspect node before it has stored the committed entries is a violation."""
     node = follower_of(world)
     world.kill(node)
     node.disk.lose_tail(3, vote=False)
@@ -166,7 +165,7 @@ def test_a_suspect_node_that_is_trusted_too_early(world):
 
 
 def test_too_much_on_its_way_to_a_follower(world):
-    """In bytes, not only in messages."""
+    """Too many bytes in flight to a follower violate the memory bound."""
     node = leader_of(world)
     progress = next(iter(node.core.progress.values()))
     progress.state.inflight_bytes = 1 << 40
@@ -175,7 +174,7 @@ def test_too_much_on_its_way_to_a_follower(world):
 
 
 def test_too_many_reads_wait(world):
-    """On any node."""
+    """Too many pending reads violate the memory bound."""
     node = leader_of(world)
     node.core._requests.reads._passing = [(LogIndex(1), 1)] * 70_000
     with broken("bounded memory"):
@@ -183,7 +182,7 @@ def test_too_many_reads_wait(world):
 
 
 def test_a_session_that_keeps_what_its_client_has(world):
-    """In the state machine of any node; looked at whenever a snapshot is taken."""
+    """Session results that should have been dropped violate the memory bound."""
     machine = leader_of(world).machine
     kept = dict.fromkeys((1, 2), (0, b""))
     machine._layer._sessions[1] = _Session(1_000, 1 << 60, results=kept)
@@ -198,7 +197,7 @@ def answer(node, sender):
 
 
 def test_a_leader_that_nobody_hears(world):
-    """One follower of two is enough, and must answer again and again."""
+    """A leader that stays without recent responses from a quorum is a violation."""
     node = leader_of(world)
     other = follower_of(world).node_id
     rules, options = ReachRules(), node.options
@@ -212,7 +211,7 @@ def test_a_leader_that_nobody_hears(world):
 
 
 def test_a_leader_that_never_looks_who_is_there(monkeypatch):
-    """In the simulator: a core whose quorum is always in reach is found out."""
+    """The simulator detects a core that always considers its quorum reachable."""
     reached = "conveyor_raft.core.contact.Contact.reached_ms"
     monkeypatch.setattr(reached, lambda self, replica: replica.now_ms)
     rules = {run_seed(seed, events=1_500).rule for seed in range(12)}

@@ -1,4 +1,4 @@
-"""The key-value machine under faults, with everything that it can do: ranges, times to live."""
+"""The key-value machine under simulated faults, including ranges and TTLs."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ KEYS = ("a", "a/1", "a/2", "b", "b/1")
 
 
 class Everything(Workload):
-    """All commands; the times to live end by the time of the log, which the model sees, too."""
+    """A workload with every command. TTLs expire in log time, which the model also sees."""
 
     def machine(self) -> KeyValueStateMachine:
         return KeyValueStateMachine()
@@ -36,6 +36,6 @@ class Everything(Workload):
 
 
 def test_it_is_the_same_on_all_nodes_whatever_happens() -> None:
-    """Ten clusters with faults of their own."""
+    """All nodes agree in ten simulated clusters with different faults."""
     counts = simulate(Everything(), seeds=range(10), events=1_500)
     assert counts["events"] >= 15_000

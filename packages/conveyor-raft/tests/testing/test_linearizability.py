@@ -1,4 +1,4 @@
-"""The checker against brute force, its witness, its reductions, and how far it carries."""
+"""The linearizability checker: correctness, witnesses, reductions and scale."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ REGISTER = RegisterModel()
 
 
 def explains(model, order):
-    """Whether the order keeps real time and gives every result."""
+    """Return whether the order respects real time and produces every result."""
     state, newest = model.initial(), -1
     for one in order:
         if one.returned is not None and one.returned < newest:
@@ -55,7 +55,7 @@ def brute_force(model, operations):
 
 
 def history(rng, *, count, clients, values, model=REGISTER, unknown=0.0, lie=0.0, ties=True):
-    """Clients that are always busy; linearizable unless `lie` plants a lie."""
+    """Return a history of busy clients, linearizable unless `lie` corrupts results."""
     moments = []
     clock = [0] * clients
     for number in range(count):
@@ -89,7 +89,7 @@ def history(rng, *, count, clients, values, model=REGISTER, unknown=0.0, lie=0.0
 
 @pytest.mark.parametrize("seed", range(8))
 def test_it_agrees_with_brute_force(seed):
-    """On thousands of small histories, at least three in ten of them with a violation."""
+    """The checker agrees with brute force on small histories, of which 30% are invalid."""
     rng = random.Random(seed)
     bad = 0
     for _ in range(400):
@@ -139,14 +139,14 @@ OPERATIONS = st.builds(
 @given(st.lists(OPERATIONS, max_size=6))
 @settings(max_examples=400, deadline=None)
 def test_any_small_history_gets_the_verdict_of_brute_force(operations):
-    """Also those that no system would produce."""
+    """The checker agrees with brute force even on histories that no system would produce."""
     assert bool(check_by_search(REGISTER, operations)) == brute_force(REGISTER, operations)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("lost", [0.0, 0.02])
 def test_ten_thousand_operations_of_fifteen_clients_on_one_key(lost):
-    """Within a number of steps that takes seconds, whatever the machine."""
+    """A history of 10,000 operations on one key is decided within the step limit."""
     operations = history(
         random.Random(1), count=10_000, clients=15, values=range(40), unknown=lost, ties=False
     )
@@ -155,7 +155,7 @@ def test_ten_thousand_operations_of_fifteen_clients_on_one_key(lost):
 
 
 def test_a_stale_read_is_found_and_explained():
-    """The longest order that fits, then the read that does not."""
+    """The explanation shows the longest valid order and the read that does not fit."""
     write = Operation(1, ("write", 1), None, 0, 1)
     read = Operation(2, ("read",), None, 2, 3)
     verdict = check(REGISTER, [write, read])
@@ -168,7 +168,7 @@ def test_a_stale_read_is_found_and_explained():
 
 
 def test_an_unknown_write_may_take_effect_late_or_never():
-    """But not twice, and not before its begin."""
+    """A write with an unknown outcome takes effect at most once, after its invocation."""
     write = Operation(1, ("write", 1), None, 5, None)
 
     def read(at, result):
@@ -181,7 +181,7 @@ def test_an_unknown_write_may_take_effect_late_or_never():
 
 
 def test_keys_are_checked_apart():
-    """What goes wrong with one key is said of that key."""
+    """Keys are checked separately, and a violation names its key."""
     operations = [Operation(n, ("write", n), None, 2 * n, 2 * n + 1, key=n % 3) for n in range(30)]
     assert check(REGISTER, operations)
     lie = Operation(99, ("read",), -1, 100, 101, key=2)
@@ -192,7 +192,7 @@ def test_keys_are_checked_apart():
 
 
 def test_a_witness_is_a_hint_and_never_believed():
-    """A wrong one costs a search; results and times decide."""
+    """A wrong witness only causes a search; the results and times decide the verdict."""
     write = Operation(1, ("write", 1), None, 0, 9, index=1)
     read = Operation(2, ("read",), None, 0, 9, index=2)
     assert check_witness(REGISTER, [write, read]).answer is Answer.VIOLATED
@@ -205,7 +205,7 @@ def test_a_witness_is_a_hint_and_never_believed():
 
 
 def test_reads_at_an_index_see_the_write_of_that_index():
-    """A read that was served at an index comes after the entry there, in the order of time."""
+    """A read served at an index is ordered after the entry at that index."""
     write = Operation(1, ("write", 1), None, 0, 9, index=7)
     reads = [
         Operation(2, ("read",), 1, 3, 9, index=7, reads=True),
@@ -215,7 +215,7 @@ def test_reads_at_an_index_see_the_write_of_that_index():
 
 
 def test_an_unknown_operation_that_the_log_does_not_have_never_happened():
-    """Its place in the log is what the witness goes by."""
+    """The witness omits an operation with an unknown outcome and no log index."""
     lost = Operation(1, ("write", 1), None, 0, None)
     kept = Operation(2, ("write", 2), None, 0, None, index=3)
     read = Operation(3, ("read",), 2, 5, 6, index=4)
@@ -223,7 +223,7 @@ def test_an_unknown_operation_that_the_log_does_not_have_never_happened():
 
 
 def test_too_many_steps_are_no_success():
-    """Whoever cannot decide says so."""
+    """Exceeding the step limit yields UNDECIDED, which is not a success."""
     operations = history(random.Random(4), count=60, clients=6, values=range(40))
     verdict = check_by_search(REGISTER, operations, steps_max=10)
     assert verdict.answer is Answer.UNDECIDED
@@ -232,7 +232,6 @@ def test_too_many_steps_are_no_success():
 
 
 def test_a_history_without_operations_is_linearizable():
-    """Nothing was promised."""
     assert check(REGISTER, [])
     assert check_by_search(REGISTER, [])
 
@@ -242,7 +241,7 @@ CAS = KeyValueCommand.compare_and_set
 
 
 def test_the_key_value_model_is_the_state_machine():
-    """Two independent texts of one specification."""
+    """The hand-written key-value model agrees with the state machine."""
     rng = random.Random(7)
     by_machine = StateMachineModel(KeyValueStateMachine)
     state, snapshot = KEY_VALUE.initial(), by_machine.initial()
@@ -261,7 +260,7 @@ def test_the_key_value_model_is_the_state_machine():
 
 
 def test_a_state_machine_is_its_own_model():
-    """Whatever answers by its state alone can be checked without another text."""
+    """A deterministic state machine can serve as its own model."""
     first = Operation(1, CAS("k", None, b"1"), KeyValueResult(True, None), 0, 9)
     second = Operation(2, CAS("k", None, b"2"), KeyValueResult(False, b"1"), 0, 9)
     model = StateMachineModel(KeyValueStateMachine)
@@ -271,7 +270,7 @@ def test_a_state_machine_is_its_own_model():
 
 
 def test_unknown_writes_that_nobody_saw_are_left_out():
-    """One that is expected by another one that was seen stays."""
+    """An unknown write is dropped unless it was observed, directly or through another one."""
     write = Operation(1, KeyValueCommand.put("k", b"1"), None, 0, None)
     swap = Operation(2, CAS("k", b"1", b"2"), None, 0, None)
     idle = Operation(3, KeyValueCommand.put("k", b"3"), None, 0, None)
@@ -282,6 +281,6 @@ def test_unknown_writes_that_nobody_saw_are_left_out():
 
 
 def test_a_command_that_is_none_is_said():
-    """A workload that speaks another language is a mistake of the test."""
+    """The register model rejects an unknown command."""
     with pytest.raises(ValueError, match="no command of a register"):
         REGISTER.step(None, ("increment",))

@@ -10,7 +10,7 @@ NODES = range(1, 6)
 
 @pytest.mark.parametrize("shape", SHAPES)
 def test_a_partition_never_cuts_a_node_from_itself(shape):
-    """Pairs of distinct, existing nodes, for clusters of any size."""
+    """Every partition shape cuts only pairs of distinct, existing nodes."""
     for seed in range(50):
         rng = random.Random(seed)
         nodes = range(1, rng.randint(1, 7) + 1)
@@ -18,7 +18,7 @@ def test_a_partition_never_cuts_a_node_from_itself(shape):
 
 
 def test_the_shapes_are_what_they_are_called():
-    """One alone; one half-deaf; everybody with two neighbours; one who hears both sides."""
+    """The isolated, one-way, ring and bridge shapes cut the expected links."""
     rng = random.Random(1)
     assert len(isolated(NODES, rng)) == 8
     assert len(one_way(NODES, rng)) == 4
@@ -28,7 +28,7 @@ def test_the_shapes_are_what_they_are_called():
 
 
 def test_a_calm_network_delivers_everything_once():
-    """And in order, when nothing may be reordered."""
+    """A network without faults delivers each message once and in order."""
     network = SimulatedNetwork(NODES, Knobs(delay_ms=50), random.Random(1))
     arrivals = [network.arrivals(1, 2, now) for now in range(100)]
     assert all(len(copies) == 1 for copies in arrivals)
@@ -36,7 +36,7 @@ def test_a_calm_network_delivers_everything_once():
 
 
 def test_every_fault_happens_about_as_often_as_it_should():
-    """Loss, copies, ghosts; and all of them are counted."""
+    """Drops, duplicates and ghosts occur at their configured rates and are counted."""
     knobs = Knobs(drop=0.1, duplicate=0.1, ghost=0.1, delay_ms=5, reorder=True)
     network = SimulatedNetwork(NODES, knobs, random.Random(1))
     copies = [network.arrivals(1, 2, 0) for _ in range(10_000)]
@@ -46,7 +46,6 @@ def test_every_fault_happens_about_as_often_as_it_should():
 
 
 def test_a_cut_link_is_dead_until_it_heals():
-    """In the direction that is cut."""
     network = SimulatedNetwork(NODES, Knobs(), random.Random(1))
     network.partition()
     links = [(a, b) for a in NODES for b in NODES if a != b]
@@ -58,7 +57,7 @@ def test_a_cut_link_is_dead_until_it_heals():
 
 
 def test_every_fault_is_off_in_many_seeds_and_on_in_many():
-    """Swarm testing: what only the absence of a fault allows is reached as well."""
+    """Each fault is off in many seeds, to reach states that need its absence."""
     drawn = [draw_knobs(random.Random(seed)) for seed in range(300)]
     for name in ("drop", "duplicate", "ghost", "partition_every_ms", "crash_every_ms"):
         off = sum(not getattr(knobs, name) for knobs in drawn)

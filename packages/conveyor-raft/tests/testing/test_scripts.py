@@ -10,7 +10,7 @@ SCRIPTS = sorted(FOLDER.rglob("*.txt"))
 
 @pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: str(path.relative_to(FOLDER)))
 def test_the_scenario_runs_as_it_is_written(path, request):
-    """The whole transcript; `--rewrite` renews it."""
+    """Each script reproduces its transcript, which `--rewrite` regenerates."""
     text = path.read_text()
     transcript = run_script(text)
     if request.config.getoption("--rewrite", default=False):
@@ -20,7 +20,7 @@ def test_the_scenario_runs_as_it_is_written(path, request):
 
 
 def test_there_are_scripts():
-    """A glob that finds nothing would pass everything."""
+    """The glob finds the scripts, so the test above cannot pass vacuously."""
     assert len(SCRIPTS) >= 11
 
 
@@ -39,7 +39,7 @@ def test_there_are_scripts():
     ],
 )
 def test_a_command_that_makes_no_sense_is_named(command, words):
-    """With the command itself in the message."""
+    """The error for an invalid command quotes that command."""
     script = Script()
     script.run("cluster 1")
     with pytest.raises(ScriptError, match=words) as caught:
@@ -48,7 +48,6 @@ def test_a_command_that_makes_no_sense_is_named(command, words):
 
 
 def test_a_node_that_is_down_takes_no_commands():
-    """It must be restarted first."""
     script = Script()
     script.run("cluster 3")
     script.run("crash 2")
@@ -58,7 +57,7 @@ def test_a_node_that_is_down_takes_no_commands():
 
 
 def test_rewriting_makes_the_behaviour_the_rule(tmp_path, capsys):
-    """A difference is reported, rewritten on request, and then gone."""
+    """A changed transcript fails until `--rewrite` updates it."""
     file = tmp_path / "small.txt"
     file.write_text("# One node.\ncluster 1\n")
     assert main([str(file)]) == 1
@@ -69,7 +68,7 @@ def test_rewriting_makes_the_behaviour_the_rule(tmp_path, capsys):
 
 
 def test_rewriting_never_makes_a_broken_expectation_the_rule(tmp_path, capsys):
-    """What a script expects is stated by its author, not by the code."""
+    """`--rewrite` fails and leaves the script unchanged if an `expect` does not hold."""
     file = tmp_path / "broken.txt"
     file.write_text("cluster 1\n\nexpect 1 role=leader\n")
     assert main([str(file), "--rewrite"]) == 1
@@ -78,7 +77,7 @@ def test_rewriting_never_makes_a_broken_expectation_the_rule(tmp_path, capsys):
 
 
 def test_a_forged_message_meets_what_a_real_one_would():
-    """Fields that are not given are 0; a contradiction stops the node, as it would any driver."""
+    """A forged message is handled like a real one, and can stop the node."""
     script = Script()
     script.run("cluster 3")
     script.run("forge 2->1 Heartbeat term=2 session=1 commit=1")
@@ -93,7 +92,7 @@ def test_a_forged_message_meets_what_a_real_one_would():
 
 
 def test_a_failed_write_ends_the_node():
-    """As `on_write_failed` says."""
+    """After a failed write, the node rejects proposals."""
     script = Script()
     script.run("cluster 3")
     script.run("campaign 1")

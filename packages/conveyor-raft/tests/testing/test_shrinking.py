@@ -1,4 +1,4 @@
-"""What a failing run can do without is left out, and what remains still fails."""
+"""Shrinking removes unnecessary events from a failing run, which still fails."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from conveyor_raft.testing.workload import KeyValueWorkload
 
 @pytest.fixture
 def planted(monkeypatch):
-    """A follower that acknowledges what it has not written yet."""
+    """Inject a bug: followers acknowledge entries before writing them."""
 
     def send_at_once(self, write_id, to, body):
         self.send(to, body)
@@ -30,7 +30,7 @@ def failing_seed():
 
 
 def test_a_planted_bug_is_shown_by_a_few_events(planted):
-    """Of all faults and proposals; under the same rule, and again by the printed command."""
+    """A failing run shrinks to a few events, violates the same rule, and replays exactly."""
     seed = failing_seed()
     shrinker = Shrinker(seed, events=1_500)
     smallest = shrinker.shrink(trace=40)
@@ -45,7 +45,7 @@ def test_a_planted_bug_is_shown_by_a_few_events(planted):
 
 
 class Stumbling(KeyValueStateMachine):
-    """Cannot delete what is there."""
+    """Raises when an existing key is deleted."""
 
     def apply(self, entry):
         if entry.command.operation is KeyValueOperation.DELETE and entry.command.key in self.state:
@@ -59,7 +59,7 @@ class StumblingWorkload(KeyValueWorkload):
 
 
 def test_a_bug_of_a_state_machine_is_shown_by_its_commands_alone():
-    """A put and a delete, perhaps in one proposal; no fault remains, because none is needed."""
+    """A state machine bug shrinks to its proposals, without any faults."""
     workload = StumblingWorkload()
     seed = next(
         seed for seed in range(50) if run_seed(seed, events=1_000, workload=workload).failure
@@ -72,7 +72,7 @@ def test_a_bug_of_a_state_machine_is_shown_by_its_commands_alone():
 
 
 def test_the_command_prints_what_is_left_and_how_to_see_it_again(planted, capsys):
-    """The trace, the rule, the events, one line to replay."""
+    """`--shrink` prints the remaining events and a command that replays the failure."""
     seed = failing_seed()
     assert main(["--seed", str(seed), "--events", "1500", "--shrink"]) == 1
     out = capsys.readouterr().out
@@ -85,13 +85,13 @@ def test_the_command_prints_what_is_left_and_how_to_see_it_again(planted, capsys
 
 
 def test_a_seed_that_does_not_fail_is_said(capsys):
-    """Nothing can be made smaller."""
+    """`--shrink` reports a seed that does not fail."""
     assert main(["--seed", "1", "--events", "200", "--shrink"]) == 0
     assert "seed 1 does not fail within 200 events" in capsys.readouterr().out
 
 
 def test_what_is_left_out_is_written_and_read():
-    """Spans of numbers, and knobs by name."""
+    """The list of omitted events and knobs round-trips through its text form."""
     without = Without(
         frozenset({("crash", 1), ("crash", 2), ("disk error", 9)}), frozenset({"drop"})
     )
@@ -106,7 +106,7 @@ def test_what_is_left_out_is_written_and_read():
 
 
 def test_every_knob_can_be_calmed():
-    """One by one, in any cluster."""
+    """Each knob except the cluster size can be turned off individually."""
     knobs = Knobs(drop=0.5, crash_every_ms=100, clock_permille=(1000,))
     for name in CALM:
         assert getattr(Without(knobs=frozenset({name})).calmed(knobs), name) == CALM[name]
@@ -114,7 +114,7 @@ def test_every_knob_can_be_calmed():
 
 
 def test_leaving_one_event_out_does_not_change_what_the_others_are():
-    """Each draws from a source of its own."""
+    """Each event has its own random source, so omitting one does not change the others."""
     whole = Shrinkable(4)
     less = Shrinkable(4, Without(frozenset({("propose", 2)})))
     assert ("propose", 2) in whole.happened
@@ -123,7 +123,7 @@ def test_leaving_one_event_out_does_not_change_what_the_others_are():
 
 
 class Shrinkable:
-    """A short run, for what happened in it."""
+    """A short run that records its events."""
 
     def __init__(self, seed, without=None):
         from conveyor_raft.testing.world import World

@@ -1,4 +1,4 @@
-"""Users' state machines in the simulator: good ones pass, and each kind of mistake is named."""
+"""The simulator passes correct state machines and names each kind of mistake."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ COUNTER = itertools.count()
 
 
 class Counter:
-    """Adds to names; nothing below zero."""
+    """Named counters that cannot go below zero."""
 
     def __init__(self):
         self.state = {}
@@ -47,7 +47,7 @@ class Counter:
 
 
 class Counting(Workload):
-    """The workload of a counter; `machine` is replaced by those that are wrong."""
+    """The counter's workload. Subclasses substitute faulty machines."""
 
     def machine(self):
         return Counter()
@@ -85,7 +85,7 @@ class Overdrawing(Counter):
 
 
 class SizeTold(Counter):
-    """Answers what the model does not: how many there are, which depends on more than its state."""
+    """Returns a call count, which is not part of its replicated state."""
 
     def __init__(self):
         super().__init__()
@@ -106,7 +106,7 @@ def of(machine):
 
 
 def test_a_good_state_machine_passes():
-    """And the counters say what it has been through."""
+    """A correct machine passes, and the counters show that it was exercised."""
     counts = simulate(Counting(), seeds=range(8), events=1_500)
     assert counts["events"] >= 8 * 1_500
     assert counts["calls"] > 500
@@ -114,19 +114,19 @@ def test_a_good_state_machine_passes():
 
 
 class Listing(Counter):
-    """Its results are lists and dicts, which are plain values and have no hash."""
+    """Returns lists and dicts, which are plain values but not hashable."""
 
     def apply(self, entry):
         return [{entry.command[0]: super().apply(entry)}]
 
 
 def test_results_may_be_any_plain_values():
-    """As the documents say."""
+    """Results may be unhashable plain values."""
     assert simulate(of(Listing), seeds=range(8), events=1_500)["session_retries"] > 0
 
 
 def test_a_class_is_no_workload():
-    """Its object is."""
+    """`simulate` rejects a workload class in place of an instance."""
     with pytest.raises(TypeError, match="pass an instance"):
         simulate(Counting)
 
@@ -142,14 +142,14 @@ def test_a_class_is_no_workload():
     ],
 )
 def test_each_kind_of_mistake_is_found_and_named(machine, words):
-    """With the seed, and the command that shows it again."""
+    """Each faulty machine fails with its rule and a replay command."""
     with pytest.raises(SimulationFailed, match=words) as failed:
         simulate(of(machine), seeds=range(40), events=2_000)
     assert f"--seed {failed.value.seed} --events 2000 --workload" in str(failed.value)
 
 
 def test_a_workload_is_found_by_its_name():
-    """That is how the command line runs it."""
+    """A workload loaded by name, as on the command line, produces the same run."""
     name = workload_name(KeyValueWorkload())
     assert name == "conveyor_raft.testing.workload:KeyValueWorkload"
     assert isinstance(load_workload(name), KeyValueWorkload)
@@ -162,13 +162,12 @@ def test_a_workload_is_found_by_its_name():
     "name", ["nowhere:It", "conveyor_raft.testing.workload:Nothing", "json:JSONDecoder", "json"]
 )
 def test_a_name_that_is_no_workload_is_refused(name):
-    """With the name in the message."""
+    """An invalid workload name is rejected and quoted in the error."""
     with pytest.raises(ValueError, match=re.escape(name)):
         load_workload(name)
 
 
 def test_the_command_runs_a_workload(capsys):
-    """The same flags as for the simulator's own."""
     name = "conveyor_raft.testing.workload:KeyValueWorkload"
     arguments = ["--seeds", "2", "--events", "300", "--jobs", "1", "--workload", name]
     assert main(arguments) == 0
@@ -176,7 +175,7 @@ def test_the_command_runs_a_workload(capsys):
 
 
 def test_sessions_that_are_missing_from_the_snapshot_are_found(monkeypatch):
-    """A call that takes effect twice breaks the rule of exactly once."""
+    """Losing session results in a snapshot violates "exactly once"."""
     restore = SessionLayer.restore
 
     def forget(self, data):
@@ -195,7 +194,7 @@ def _trusting(self, captured):
 
 
 def test_answers_before_agreement_are_not_linearizable(monkeypatch):
-    """A machine that answers what was true one command earlier is caught by its clients."""
+    """The simulator detects a machine that sometimes returns the previous result."""
     apply = KeyValueStateMachine.apply
 
     def stale(self, entry):
@@ -213,7 +212,7 @@ def test_answers_before_agreement_are_not_linearizable(monkeypatch):
 
 
 class Overlooking(KeyValueWorkload):
-    """Some reads are answered as if nothing had been written yet."""
+    """A workload in which some reads return the initial state."""
 
     def answer(self, state, question):
         seen = super().answer(state, question)
@@ -221,13 +220,13 @@ class Overlooking(KeyValueWorkload):
 
 
 def test_reads_are_part_of_the_history():
-    """A node that answers from a state of long ago is caught by the clients, not by its index."""
+    """Stale read results are detected as linearizability violations."""
     rules = {run_seed(seed, events=1_500, workload=Overlooking()).rule for seed in range(12)}
     assert rules == {"", "linearizability"}
 
 
 def test_questions_need_answers():
-    """A workload that asks and does not answer is a mistake that is said."""
+    """A workload without `answer` raises NotImplementedError when asked for one."""
     with pytest.raises(NotImplementedError, match="answers them"):
         Counting().answer({}, ("a", 0))
     assert Counting().question(random.Random(1)) is None

@@ -18,14 +18,14 @@ COMMAND = (sys.executable, "-m", "conveyor_raft.testing.simulator")
 
 @pytest.mark.parametrize("first", [0, 8, 16, 24])
 def test_every_rule_holds_under_faults(first):
-    """A short run of the real thing; the long one is `nox -s simulate`."""
+    """A short simulation passes; `nox -s simulate` runs the long one."""
     results = [run_seed(seed, events=2_500) for seed in range(first, first + 8)]
     assert [result.failure for result in results if result.failure] == []
     assert all(result.events >= 2_500 for result in results)
 
 
 def test_the_faults_really_happen():
-    """A green run without crashes, conflicts and snapshots would prove nothing."""
+    """Every kind of fault occurs in some seed, so that a passing run is meaningful."""
     missing = {
         *("crashes", "lost_writes", "disk_errors", "pauses", "partitions", "cut"),
         *("dropped", "duplicated", "ghosts", "snapshots_built", "snapshots_accepted"),
@@ -42,7 +42,7 @@ def test_the_faults_really_happen():
 
 
 def test_a_seed_is_a_run_under_any_hash_seed():
-    """The digest covers every event; two interpreters with other hash seeds agree on it."""
+    """A seed gives the same event digest under different values of PYTHONHASHSEED."""
     digests = set()
     for hash_seed in ("1", "2"):
         run = subprocess.run(
@@ -61,7 +61,7 @@ def test_a_seed_is_a_run_under_any_hash_seed():
 
 
 def test_the_command_reports_and_replays(capsys, monkeypatch):
-    """What fails is printed with its rule and with one line that shows it again."""
+    """A failure is printed with its rule and a replay command."""
     assert main(["--seeds", "2", "--events", "300", "--jobs", "1"]) == 0
     assert re.search(r"2 seeds, .* 0 failed\n  crashes", capsys.readouterr().out)
 
@@ -87,7 +87,7 @@ def test_the_command_reports_and_replays(capsys, monkeypatch):
     ],
 )
 def test_what_makes_no_sense_is_refused(words, reason, capsys):
-    """In one sentence, before anything runs."""
+    """Invalid arguments exit with status 2 and the reason."""
     with pytest.raises(SystemExit) as caught:
         main(words)
     assert caught.value.code == 2
@@ -95,34 +95,34 @@ def test_what_makes_no_sense_is_refused(words, reason, capsys):
 
 
 def test_a_budget_ends_the_run(capsys):
-    """No seed begins after it; what was run is reported."""
+    """No seed starts after the time budget is spent."""
     assert main(["--seeds", "9", "--events", "100", "--jobs", "1", "--budget-seconds", "1e-9"]) == 0
     assert "the budget of 1e-09 s ends before seed 0" in capsys.readouterr().out
 
 
 @pytest.mark.slow
 def test_several_processes_find_the_same():
-    """Each seed once, whoever runs it, with the digest that it has alone."""
+    """A parallel run gives each seed the same digest as a serial run."""
     results = {result.seed: result.digest for result in run_seeds(range(7), events=200, jobs=2)}
     assert results == {seed: run_seed(seed, events=200).digest for seed in range(7)}
 
 
 def test_a_core_that_stands_still_fails_the_liveness_phase(monkeypatch):
-    """After everything has healed, a cluster that does nothing is a failure."""
+    """A cluster that makes no progress after all faults have healed violates liveness."""
     monkeypatch.setattr("conveyor_raft.core.raft_core.RaftCore._decide", lambda *_: None)
     with pytest.raises(Violated, match="liveness"):
         run_world(World(5), 300)
 
 
 def test_the_world_describes_itself():
-    """A failure says where every node stands."""
+    """The description of a world includes the state of every node."""
     world = next(world for world in map(World, range(99)) if not world.knobs.spares)
     for node in world.nodes.values():
         assert f"node {node.node_id} follower term 1 commit 0 applied 0 last 1" in str(world)
 
 
 def test_a_state_machine_that_is_not_deterministic_is_noticed(monkeypatch):
-    """Two nodes at one index in two states: named with the index, as soon as both are there."""
+    """Diverging states are reported with the index at which they differ."""
     apply_next = SimulatedNode.apply_next
 
     def apply_by_chance(self):
@@ -138,7 +138,7 @@ def test_a_state_machine_that_is_not_deterministic_is_noticed(monkeypatch):
 
 
 def test_the_command_says_what_the_seeds_have_reached(capsys):
-    """Each fault in how many of the seeds, each message in each role, and what was never there."""
+    """The report lists fault coverage, messages by role, and combinations never reached."""
     assert main(["--seeds", "4", "--events", "1500", "--jobs", "1"]) == 0
     out = capsys.readouterr().out
     assert re.search(r"in % of seeds: crashes \d+, .*core_elections_won 100", out)
@@ -151,7 +151,7 @@ def test_the_command_says_what_the_seeds_have_reached(capsys):
 
 @pytest.mark.long
 def test_every_fault_is_active_in_a_tenth_of_the_seeds():
-    """One that hardly ever strikes proves nothing; in runs as short as these."""
+    """Every fault occurs in at least a tenth of the seeds, even in short runs."""
     report = Report(2_000)
     for seed in range(40):
         report.add(run_seed(seed, events=2_000))

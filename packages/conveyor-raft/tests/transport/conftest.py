@@ -1,4 +1,4 @@
-"""Nodes that only listen: what the transport tests look at."""
+"""A fixture for passive nodes that record what a transport delivers."""
 
 from __future__ import annotations
 

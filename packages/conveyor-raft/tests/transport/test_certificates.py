@@ -25,7 +25,7 @@ def authorities(*pems: bytes) -> list[x509.Certificate]:
 
 
 def test_a_good_one_names_its_node() -> None:
-    """With the times between which it is valid."""
+    """A valid certificate yields its node ID and expiry time."""
     certificate = parse(AUTHORITY.issue_node(7, valid_for=1_000).certificate)
     assert certificate.node_id == 7
     assert 0 < certificate.expires_at - time.time() <= 1_000
@@ -56,7 +56,7 @@ def test_a_good_one_names_its_node() -> None:
     ],
 )
 def test_a_name_of_another_form_is_refused(uri: str) -> None:
-    """Compared as a whole: nothing is decoded, normalised or cut."""
+    """URIs are compared literally, without decoding, normalization or truncation."""
     with pytest.raises(ValueError, match="is not of the form"):
         node_id_in([uri], "conveyor")
 
@@ -73,14 +73,14 @@ def test_a_name_of_another_form_is_refused(uri: str) -> None:
     ],
 )
 def test_one_that_is_no_node_s_is_refused(change: dict[str, Any], match: str) -> None:
-    """Whoever has signed it."""
+    """A certificate with wrong names or usages is rejected although its issuer is trusted."""
     fields = {"uris": [GOOD], "dns_names": [dns_name_of("conveyor", 7)], **change}
     with pytest.raises(ValueError, match=match):
         parse(AUTHORITY.issue(**fields).certificate)
 
 
 def test_a_chain_has_a_bound() -> None:
-    """And at least one certificate."""
+    """Empty and overlong certificate chains are rejected."""
     with pytest.raises(ValueError, match="chain has 9"):
         parse(AUTHORITY.issue_node(7).certificate * 9)
     with pytest.raises(ValueError, match="chain has 0"):
@@ -88,7 +88,7 @@ def test_a_chain_has_a_bound() -> None:
 
 
 def test_trust_ends_with_time_and_with_the_authority() -> None:
-    """Each refusal has its words."""
+    """Expired, not yet valid and untrusted certificates each have their own reason."""
     certificate = parse(AUTHORITY.issue_node(7, valid_for=1_000).certificate)
     trusted, now = authorities(AUTHORITY.pem), time.time()
     assert "expired" in certificate.distrusted(trusted, now + 1_000)
@@ -100,7 +100,7 @@ def test_trust_ends_with_time_and_with_the_authority() -> None:
 
 
 def test_intermediates_lead_to_the_authority() -> None:
-    """As long as each has signed the one before it, and is an authority."""
+    """A chain is trusted only if each intermediate is a CA that signed the one before it."""
     middle = Authority("middle", parent=AUTHORITY)
     leaf = middle.issue_node(7).certificate
     trusted, now = authorities(AUTHORITY.pem), time.time()
@@ -114,6 +114,6 @@ def test_intermediates_lead_to_the_authority() -> None:
 
 
 def test_names_are_stable() -> None:
-    """Operators issue certificates by these words."""
+    """URI and DNS name formats are fixed, because operators issue certificates with them."""
     assert uri_of("example.org", 12) == "spiffe://example.org/raft/node/12"
     assert dns_name_of("example.org", 12) == "node-12.raft.example.org"

@@ -1,4 +1,4 @@
-"""Every message survives the wire; what is none is refused."""
+"""Every message round-trips through protobuf, and invalid ones are rejected."""
 
 from __future__ import annotations
 
@@ -58,7 +58,6 @@ BODIES: list[m.Body] = [
 
 @pytest.mark.parametrize("body", BODIES, ids=lambda body: type(body).__name__)
 def test_every_body_survives(body: m.Body) -> None:
-    """Encode, serialise, parse, decode: the same message, envelope included."""
     message = m.Message(*IDENTITY, NodeId(2), Term(4), body)
     greeting = codec.encode_greeting(IDENTITY, NodeId(2))
     wire = pb.Message.FromString(codec.encode_message(message).SerializeToString())
@@ -66,12 +65,11 @@ def test_every_body_survives(body: m.Body) -> None:
 
 
 def test_every_kind_of_body_is_tested() -> None:
-    """A new body needs a line above."""
     assert {type(body) for body in BODIES} == set(m.Body.__args__)
 
 
 def test_traces_travel_with_entries_only() -> None:
-    """Marks come back as they were."""
+    """Trace contexts round-trip with entries, and other messages have none."""
     traces = [EntryTrace(LogIndex(5), "00-a-b-01")]
     message = m.Message(*IDENTITY, NodeId(2), Term(4), APPEND)  # type: ignore[arg-type]
     assert codec.decode_traces(codec.encode_message(message, traces)) == traces
@@ -79,7 +77,7 @@ def test_traces_travel_with_entries_only() -> None:
 
 
 def test_an_empty_or_damaged_message_is_corrupt() -> None:
-    """No body, and frames with a flipped bit."""
+    """A message without a body or with a corrupt frame raises Corrupt."""
     greeting = codec.encode_greeting(IDENTITY, NodeId(2))
     with pytest.raises(Corrupt, match="unknown to this release"):
         codec.decode_message(pb.Message(term=1), greeting)
@@ -91,7 +89,7 @@ def test_an_empty_or_damaged_message_is_corrupt() -> None:
 
 
 def test_answers_survive() -> None:
-    """With a cluster, and without one."""
+    """A Hello response round-trips with and without a cluster."""
     for cluster_id, roster in ((ClusterId(b"c" * 32), (MEMBER, MEMBER)), (None, ())):
         answer = Answer(MEMBER, b"boot", cluster_id, roster)
         assert codec.decode_answer(codec.encode_answer(answer)) == answer

@@ -1,4 +1,4 @@
-"""Our transports keep what every `RaftTransport` promises: the conformance kit, over each."""
+"""The built-in transports pass the public `RaftTransport` conformance checks."""
 
 from __future__ import annotations
 
@@ -28,5 +28,4 @@ def make(request: pytest.FixtureRequest) -> MakeTransport:
 @pytest.mark.asyncio
 @pytest.mark.parametrize("check", TRANSPORT_CHECKS, ids=lambda check: check.__name__)
 async def test_transport(check: TransportCheck, make: MakeTransport) -> None:
-    """What the check's own docstring says."""
     await check(make)

@@ -1,4 +1,4 @@
-"""What is wrong with the files is said in words; what is right with new ones is taken up."""
+"""Errors in TLS files are explained, and valid new files are reloaded."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def nobody(tls: TlsConfig) -> None:
 def test_files_that_cannot_be_used_are_refused(
     tmp_path: Path, spoil: Callable[[TlsConfig], None], match: str
 ) -> None:
-    """Before anything listens, with the file and the remedy."""
+    """Unusable TLS files fail node construction, naming the file and the remedy."""
     tls = AUTHORITY.write(tmp_path, 1)
     spoil(tls)
     config = RaftConfig(node_id=1, listen_address="127.0.0.1:0", tls=tls)
@@ -88,7 +88,7 @@ def test_files_that_cannot_be_used_are_refused(
 
 
 def test_a_missing_library_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """TLS is an extra; without it nothing runs unencrypted by mistake."""
+    """Without the `tls` extra, a node fails instead of running in plaintext."""
     monkeypatch.setitem(__import__("sys").modules, "conveyor_raft.transport.credentials", None)
     config = RaftConfig(node_id=1, listen_address="127.0.0.1:0", tls=AUTHORITY.write(tmp_path, 1))
     with pytest.raises(TlsError, match=r"install conveyor-raft\[tls\]"):
@@ -97,7 +97,7 @@ def test_a_missing_library_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 
 @pytest.mark.asyncio
 async def test_new_files_are_taken_up_once(tmp_path: Path) -> None:
-    """The same files again are no news."""
+    """Changed files are reloaded, and unchanged ones are not."""
     credentials = Credentials(AUTHORITY.write(tmp_path, 1, valid_for=1_000), NodeId(1))
     before = credentials.expires_at
     assert not await credentials.reload()
@@ -112,7 +112,7 @@ async def test_new_files_are_taken_up_once(tmp_path: Path) -> None:
 async def test_unusable_new_files_change_nothing(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Files are replaced one after the other; the complaint is made once, the failure counted."""
+    """Half-replaced files keep the current certificate, and log one warning."""
     credentials = Credentials(AUTHORITY.write(tmp_path, 1), NodeId(1))
     before = credentials.expires_at
     issued = AUTHORITY.issue_node(1, valid_for=2_000)
@@ -132,9 +132,9 @@ async def test_unusable_new_files_change_nothing(
 def test_an_end_without_renewal_is_announced(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """In the last tenth of its life."""
+    """A warning is logged in the last tenth of a certificate's lifetime."""
     now = time.time()
-    tls = AUTHORITY.write(tmp_path, 1, valid_for=86_400)  # began a day ago
+    tls = AUTHORITY.write(tmp_path, 1, valid_for=86_400)  # Valid since a day ago.
     credentials = Credentials(tls, NodeId(1), wall=lambda: now)
     credentials.warn_if_old()
     assert not caplog.records
@@ -163,12 +163,12 @@ TLS = {"transport_security_type": [b"ssl"]}
 async def test_who_is_no_node_is_not_believed(
     tmp_path: Path, context: dict[str, list[bytes]], match: str
 ) -> None:
-    """Whatever gRPC has let through."""
+    """A peer without TLS 1.3 and a node certificate is rejected, even if gRPC accepted it."""
     credentials = Credentials(AUTHORITY.write(tmp_path, 1), NodeId(1))
     with pytest.raises(ValueError, match=match):
         credentials.peer(context)
 
 
 def test_issued_is_a_pair() -> None:
-    """The order that gRPC's own function has is the other one."""
+    """`Issued` is (certificate, key), the reverse of gRPC's argument order."""
     assert Issued._fields == ("certificate", "key")

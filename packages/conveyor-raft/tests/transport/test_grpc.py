@@ -1,4 +1,4 @@
-"""What only a real port can show: reconnects, wrong greetings, damaged streams."""
+"""The gRPC transport on real ports: reconnects, invalid greetings, damaged streams."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ async def status_of(call: Any) -> tuple[grpc.StatusCode, str]:
 
 
 async def test_a_peer_that_restarts_is_found_again(listener: Callable[..., Listener]) -> None:
-    """The stream is made anew by itself, and the receiver hears of both changes."""
+    """The stream reconnects automatically, and both state changes are reported."""
     a, b = listener(1), listener(2)
     first, second = GrpcTransport("127.0.0.1:0"), GrpcTransport("127.0.0.1:0")
     a.address, b.address = await first.start(a), await second.start(b)
@@ -73,7 +73,7 @@ async def test_a_peer_that_restarts_is_found_again(listener: Callable[..., Liste
 async def test_what_was_sent_stays_counted_without_the_peer(
     listener: Callable[..., Listener],
 ) -> None:
-    """A counter that falls looks like a restart."""
+    """Counters do not decrease when a peer is removed, as that would look like a restart."""
     a, b = listener(1), listener(2)
     async with served(a) as (first, _), served(b):
         first.connect(a.own, [a.member(), b.member()])
@@ -89,7 +89,7 @@ async def test_what_was_sent_stays_counted_without_the_peer(
 async def test_a_peer_that_connects_is_connected_to_at_once(
     listener: Callable[..., Listener], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """However long the back-off: a node that has just started hears from its leader."""
+    """An incoming connection skips the backoff, so a restarted node hears its leader at once."""
     monkeypatch.setattr("conveyor_raft.transport.peer._BACK_OFF_SECONDS", 10_000)
     monkeypatch.setattr("conveyor_raft.transport.peer._BACK_OFF_SECONDS_MAX", 10_000)
     a, b = listener(1), listener(2)
@@ -107,7 +107,7 @@ async def test_a_peer_that_connects_is_connected_to_at_once(
 
 
 async def test_a_wiped_peer_is_not_the_peer(listener: Callable[..., Listener]) -> None:
-    """The same id with another incarnation gets no message."""
+    """A node with the same ID but another incarnation gets no messages."""
     a, b = listener(1), listener(2)
     first, second = GrpcTransport("127.0.0.1:0"), GrpcTransport("127.0.0.1:0")
     a.address, b.address = await first.start(a), await second.start(b)
@@ -134,7 +134,7 @@ async def test_a_wiped_peer_is_not_the_peer(listener: Callable[..., Listener]) -
 async def test_wrong_greetings_are_refused_with_the_reason(
     listener: Callable[..., Listener], change: dict[str, Any], counter: str, match: str
 ) -> None:
-    """Nothing that follows is read, and each is counted by its kind."""
+    """An invalid greeting is counted by its kind, and its messages are not delivered."""
     a, b = listener(1), listener(2)
     async with served(b) as (transport, stub):
         greeting = encode_greeting(a.own, NodeId(2))
@@ -151,7 +151,7 @@ async def test_wrong_greetings_are_refused_with_the_reason(
 async def test_a_node_without_a_cluster_takes_no_messages(
     listener: Callable[..., Listener],
 ) -> None:
-    """It answers Hello, and that is all."""
+    """A node without a cluster responds only to Hello."""
     b = listener(2)
     b.own = None
     async with served(b) as (_, stub):
@@ -162,7 +162,7 @@ async def test_a_node_without_a_cluster_takes_no_messages(
 
 
 async def test_garbage_ends_the_stream_and_not_the_node(listener: Callable[..., Listener]) -> None:
-    """Frames whose checksum differs are data loss; the next stream is served."""
+    """A corrupt frame ends the stream with DATA_LOSS, and the next stream works."""
     a, b = listener(1), listener(2)
     async with served(b) as (transport, stub):
         greeting = pb.Packet(greeting=encode_greeting(a.own, NodeId(2)))
@@ -178,7 +178,7 @@ async def test_garbage_ends_the_stream_and_not_the_node(listener: Callable[..., 
 
 
 def announced(a: Listener, data: bytes, size: int | None = None) -> pb.SnapshotHeader:
-    """The header of a snapshot of node 2."""
+    """Return the header of a snapshot for node 2."""
     meta = SnapshotMeta(LogIndex(7), Term(3), 0, Membership((a.member(),)))
     return pb.SnapshotHeader(
         greeting=encode_greeting(a.own, NodeId(2)),
@@ -194,7 +194,7 @@ async def chunks(*items: pb.SnapshotChunk) -> AsyncIterator[pb.SnapshotChunk]:
 
 
 async def test_a_damaged_snapshot_is_not_handed_over(listener: Callable[..., Listener]) -> None:
-    """Too short, too long, another digest, announced too large, or no snapshot at all."""
+    """A snapshot with a wrong size, digest or header is not delivered."""
     a, b = listener(1), listener(2)
     a.address = "a:1"
     header, huge = announced(a, b"abcd"), announced(a, b"", 2**40)
@@ -220,7 +220,7 @@ async def test_a_damaged_snapshot_is_not_handed_over(listener: Callable[..., Lis
 
 
 async def test_a_broken_snapshot_goes_on_where_it_broke(listener: Callable[..., Listener]) -> None:
-    """The second stream brings the rest only; a piece behind a hole is no help."""
+    """An interrupted snapshot resumes at its offset, and a piece after a gap is rejected."""
     a, b = listener(1), listener(2)
     a.address = "a:1"
     header = announced(a, b"abcdefgh")
@@ -246,7 +246,7 @@ async def test_a_broken_snapshot_goes_on_where_it_broke(listener: Callable[..., 
 async def test_a_silent_stream_does_not_hold_the_door(
     listener: Callable[..., Listener], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A sender that stops in the middle is given up, and another one goes on where it was."""
+    """A silent stream times out, and another stream resumes its snapshot."""
     monkeypatch.setattr("conveyor_raft.transport.service._SILENCE_SECONDS", 0.05)
     a, b = listener(1), listener(2)
     header = announced(a, b"abcdefgh")
@@ -271,7 +271,7 @@ async def test_a_silent_stream_does_not_hold_the_door(
 
 
 async def test_a_peer_that_breaks_inside_is_reported(listener: Callable[..., Listener]) -> None:
-    """A mistake in the sending task must not leave the peer silently alone."""
+    """An exception in a peer's sending task is reported to the node."""
     a, b = listener(1), listener(2)
     first, second = GrpcTransport("127.0.0.1:0"), GrpcTransport("127.0.0.1:0")
     a.address, b.address = await first.start(a), await second.start(b)
@@ -284,7 +284,7 @@ async def test_a_peer_that_breaks_inside_is_reported(listener: Callable[..., Lis
 
 
 async def test_one_dead_peer_delays_nobody(listener: Callable[..., Listener]) -> None:
-    """One address takes connections and never says a word, another one drops every packet."""
+    """Unresponsive and unreachable peers do not delay messages to a healthy one."""
     silent = socket.create_server(("127.0.0.1", 0))
     port = silent.getsockname()[1]
     a, b = listener(1), listener(2)
@@ -306,7 +306,7 @@ async def test_one_dead_peer_delays_nobody(listener: Callable[..., Listener]) ->
 
 
 class Stuck(raft_pb2_grpc.RaftServicer):
-    """A node that says welcome and then reads nothing more."""
+    """A node that sends its welcome and then stops reading."""
 
     def __init__(self, one: Listener) -> None:
         self._one = one
@@ -320,7 +320,7 @@ class Stuck(raft_pb2_grpc.RaftServicer):
 async def test_a_peer_that_reads_nothing_costs_a_bounded_amount(
     listener: Callable[..., Listener],
 ) -> None:
-    """Its outbox drops the oldest; the others get everything."""
+    """A stuck peer's outbox drops its oldest messages, and other peers lose none."""
     a, b, stuck = listener(1), listener(2), listener(3)
     server = grpc.aio.server()
     raft_pb2_grpc.add_RaftServicer_to_server(Stuck(stuck), server)
@@ -349,9 +349,9 @@ async def test_a_peer_that_reads_nothing_costs_a_bounded_amount(
 async def test_an_oversized_message_breaks_its_stream_and_nothing_else(
     listener: Callable[..., Listener],
 ) -> None:
-    """It is refused before it is read, and counted; the next stream is welcome.
+    """An oversized message is rejected and counted, and the next stream is accepted.
 
-    Where everything is late, gRPC may tell the node of a broken stream as of one that ended.
+    The test repeats because, under load, gRPC may report a broken stream as a normal end.
     """
     a, b = listener(1), listener(2)
     async with served(b) as (transport, _):
@@ -375,7 +375,7 @@ async def test_an_oversized_message_breaks_its_stream_and_nothing_else(
 async def test_snapshots_leave_at_the_pace_that_was_said(
     listener: Callable[..., Listener], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each piece asks; whole snapshots queue behind two others."""
+    """Every snapshot chunk passes through the rate limiter."""
     asked: list[int] = []
     monkeypatch.setattr(RateLimiter, "delay", lambda self, size, now: asked.append(size) or 0.0)
     a, b = listener(1), listener(2)

@@ -1,7 +1,7 @@
-"""A server that many connect to at once, whose certificate is renewed meanwhile.
+"""Many concurrent handshakes with a server whose certificate is being renewed.
 
-gRPC ends the whole process when it is told at each handshake that there is something new, so the
-server is a process of its own.
+The server runs in its own process, because gRPC aborts the process if it is given a new certificate
+at every handshake.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ CLIENTS, SECONDS = 12, 3.0
 
 
 def files_and_context(folder: Path) -> tuple[list[str], ssl.SSLContext]:
-    """Return what the server reads, and what its clients have."""
+    """Return the server's file paths and the clients' TLS context."""
     tls = Authority().write(folder, 1)
     context = ssl.create_default_context(cafile=tls.ca)
     context.check_hostname = False
@@ -57,7 +57,7 @@ def files_and_context(folder: Path) -> tuple[list[str], ssl.SSLContext]:
 
 @pytest.mark.processes
 def test_a_server_lives_through_many_handshakes_at_once(tmp_path: Path) -> None:
-    """Also through those that begin when there is a new certificate."""
+    """The server survives concurrent handshakes during certificate renewals."""
     files, context = files_and_context(tmp_path)
     made = [0] * CLIENTS
     with subprocess.Popen(
@@ -87,7 +87,7 @@ def test_a_server_lives_through_many_handshakes_at_once(tmp_path: Path) -> None:
 
 @pytest.mark.processes
 def test_a_new_certificate_holds_up_nobody_who_comes_alone(tmp_path: Path) -> None:
-    """Only handshakes that have begun just before are given time."""
+    """A renewal delays a handshake only if another one has just started."""
     files, context = files_and_context(tmp_path)
     took = []
     with subprocess.Popen(

@@ -1,4 +1,4 @@
-"""The outbox of a peer: bounded, newest first in worth, empty while the peer is away."""
+"""A peer's outbox is bounded, prefers new messages, and is empty while disconnected."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def append(size: int) -> Body:
 
 
 async def test_nothing_is_kept_for_a_peer_that_is_away() -> None:
-    """It would be stale when the peer comes back."""
+    """Messages for a disconnected peer are dropped, because they would become stale."""
     outbox = Outbox(1000)
     outbox.put(message(HEARTBEAT))
     assert outbox.dropped == 1
@@ -43,7 +43,7 @@ async def test_nothing_is_kept_for_a_peer_that_is_away() -> None:
 
 
 async def test_a_full_outbox_drops_heartbeats_first_and_then_the_oldest() -> None:
-    """What stays is the newest, in order, within the bound."""
+    """A full outbox keeps the newest messages in order, within its limit."""
     outbox = Outbox(1000)
     outbox.connected = True
     for term, body in enumerate([append(300), HEARTBEAT, append(300), append(300)], 1):
@@ -54,7 +54,7 @@ async def test_a_full_outbox_drops_heartbeats_first_and_then_the_oldest() -> Non
 
 
 async def test_one_message_above_every_bound_still_travels() -> None:
-    """A single large entry must not be stuck for ever."""
+    """A message that exceeds every limit is still sent."""
     outbox = Outbox(1000)
     outbox.connected = True
     outbox.put(message(append(5000)))
@@ -62,7 +62,7 @@ async def test_one_message_above_every_bound_still_travels() -> None:
 
 
 async def test_the_reader_waits_and_takes_pieces() -> None:
-    """`take` returns as soon as there is something, and no more than was asked for."""
+    """`take` returns as soon as a message arrives, and obeys its size limit."""
     outbox = Outbox(10_000)
     outbox.connected = True
     reader = asyncio.create_task(outbox.take(500))

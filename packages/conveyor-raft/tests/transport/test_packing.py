@@ -1,4 +1,4 @@
-"""Every message survives the packed form, however its bytes are cut; what is none is refused."""
+"""Packed messages round-trip however their bytes are split; invalid ones are rejected."""
 
 from __future__ import annotations
 
@@ -22,7 +22,6 @@ def message(body: m.Body) -> m.Message:
 
 @pytest.mark.parametrize("size", [1, 3, 50, 10_000])
 def test_every_body_survives(size: int) -> None:
-    """One after the other, in pieces of any size."""
     data = b"".join(pack(message(body)) for body in BODIES)
     unpacker, found = Unpacker(GREETING), []
     for start in range(0, len(data), size):
@@ -31,7 +30,7 @@ def test_every_body_survives(size: int) -> None:
 
 
 def test_traces_travel_with_entries() -> None:
-    """They make the message a larger one, and nothing else."""
+    """Trace contexts round-trip with their entries."""
     traces = [EntryTrace(APPEND.frames[0].first_index, "00-a-b-01")]
     assert Unpacker(GREETING).feed(pack(message(APPEND), traces)) == ([message(APPEND)], traces)
 
@@ -55,6 +54,6 @@ def damaged(body: m.Body, position: int, value: int) -> bytes:
     ],
 )
 def test_what_is_no_message_is_refused(data: bytes, words: str) -> None:
-    """With what is wrong."""
+    """Invalid packed bytes raise Corrupt with the reason."""
     with pytest.raises(Corrupt, match=words):
         Unpacker(GREETING).feed(data)

@@ -1,4 +1,4 @@
-"""The line to one member, where no real connection can be made to fail at the right moment."""
+"""The connection to one peer, with fake streams that fail at exact moments."""
 
 import asyncio
 from collections.abc import Callable
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.asyncio
 
 
 class BreakingStream:
-    """Breaks when nobody wants to read it any more."""
+    """A stream that raises when its read is cancelled."""
 
     async def read(self) -> Any:
         try:
@@ -30,14 +30,14 @@ class BreakingPeer(Peer):
 
 
 class EndedStream:
-    """Has ended."""
+    """A stream that has already ended."""
 
     async def read(self) -> None:
         return None
 
 
 class FailingPeer(Peer):
-    """Its streams end, and fail who still writes to them; between two it waits as it does."""
+    """A peer whose streams end at once, and whose writer raises when cancelled."""
 
     lines = 0
 
@@ -55,7 +55,7 @@ class FailingPeer(Peer):
 
 @pytest.mark.virtual_time
 async def test_it_connects_again_whatever_ended_the_line(listener: Callable[..., Listener]) -> None:
-    """Also when the end is told twice, by the reader and by the writer."""
+    """The peer reconnects even if both its reader and its writer report the failure."""
     peer = FailingPeer(listener(2).member(), listener(1), Outbox(1024), dial=None, greet=None)
     async with asyncio.timeout(10):
         while peer.lines < 3:
@@ -67,7 +67,7 @@ async def test_it_connects_again_whatever_ended_the_line(listener: Callable[...,
 async def test_it_stops_although_its_line_breaks_at_that_moment(
     listener: Callable[..., Listener],
 ) -> None:
-    """Or a node could not be shut down."""
+    """A failure during `stop` does not prevent the shutdown."""
     a = listener(1)
     peer = BreakingPeer(listener(2).member(), a, Outbox(1024), dial=None, greet=None)
     async with asyncio.timeout(10):

@@ -1,4 +1,4 @@
-"""The connection beside a stream: who takes it, who does not, and what happens when it ends."""
+"""The TCP connection that accompanies a gRPC stream: admission, use and failure."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ Listener = Any
 
 
 class Pair:
-    """Two nodes; the first one speaks to the second."""
+    """Two nodes, of which the first sends to the second."""
 
     def __init__(self, first: GrpcTransport, second: GrpcTransport, a: Listener, b: Listener):
         self.first, self.second, self.a, self.b = first, second, a, b
@@ -51,7 +51,7 @@ class Pair:
         return self.tcp
 
     async def arrives(self) -> None:
-        """Have a message arrive."""
+        """Send a message and wait until it arrives."""
         before = len(self.b.messages)
         self.first.send(self.a.message(2))
         await self.b.until(lambda: len(self.b.messages) == before + 1)
@@ -79,7 +79,7 @@ async def pair(
 
 
 async def test_messages_take_the_connection(pair: Pair) -> None:
-    """It stands soon after the stream, and carries what is said."""
+    """The TCP connection opens soon after the stream and carries the messages."""
     tcp = await pair.has_tcp()
     sent: list[Any] = []
     send = tcp.send
@@ -93,7 +93,7 @@ async def test_messages_take_the_connection(pair: Pair) -> None:
 async def test_the_stream_goes_on_without_the_connection(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whatever has ended it; later there is another one."""
+    """Messages fall back to the stream until the TCP connection is reopened."""
     monkeypatch.setattr("conveyor_raft.transport.peer._BACK_OFF_SECONDS_MAX", 0.3)
     lost = await pair.has_tcp()
     lost.close()
@@ -105,7 +105,7 @@ async def test_the_stream_goes_on_without_the_connection(
 
 
 async def test_damaged_bytes_end_the_stream(pair: Pair) -> None:
-    """Nothing behind them is believed; the next line begins anew."""
+    """Corrupt bytes close the stream too, and the peer then reconnects."""
     tcp = await pair.has_tcp()
     assert tcp._transport is not None
     tcp._transport.write(bytes(100))
@@ -117,7 +117,7 @@ async def test_damaged_bytes_end_the_stream(pair: Pair) -> None:
 
 
 async def test_what_finds_no_room_waits(pair: Pair) -> None:
-    """In the outbox, which is bounded, and in order."""
+    """Under backpressure, messages wait in the outbox and keep their order."""
     tcp = await pair.has_tcp()
     tcp.pause_writing()
     messages = [pair.a.message(2) for _ in range(3)]
@@ -130,7 +130,7 @@ async def test_what_finds_no_room_waits(pair: Pair) -> None:
 
 
 async def test_only_who_has_a_key_gets_in(listener: Callable[..., Listener]) -> None:
-    """The key of a stream that has ended is none; nor is there a way through a forwarded port."""
+    """A wrong key, the key of an ended stream and a forwarded port get no connection."""
     one = listener(2)
     transport = GrpcTransport("127.0.0.1:0")
     one.address = await transport.start(one)
@@ -152,7 +152,7 @@ async def test_only_who_has_a_key_gets_in(listener: Callable[..., Listener]) -> 
 async def test_who_has_shown_no_key_is_let_go_of_with_the_node(
     listener: Callable[..., Listener],
 ) -> None:
-    """A connection that has only just been made is no reason to leave a socket open."""
+    """Closing the transport closes connections that have not yet sent a key."""
     pair = Pair(
         GrpcTransport("127.0.0.1:0"), GrpcTransport("127.0.0.1:0"), listener(1), listener(2)
     )
@@ -172,7 +172,7 @@ async def test_who_has_shown_no_key_is_let_go_of_with_the_node(
 async def test_a_node_that_offers_nothing_is_served_by_the_stream(
     listener: Callable[..., Listener], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As the first release does; nor does that one take up an offer."""
+    """A node that offers no TCP connection, like the first release, uses the stream."""
     monkeypatch.setattr("conveyor_raft.transport.tcp.TcpListener.offer", lambda *_: None)
     pair = Pair(
         GrpcTransport("127.0.0.1:0"), GrpcTransport("127.0.0.1:0"), listener(1), listener(2)
@@ -187,7 +187,7 @@ async def test_a_node_that_offers_nothing_is_served_by_the_stream(
 async def test_a_connection_that_comes_while_the_listener_closes_is_ended(
     turns: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whichever turn of the loop it has reached on its way from the socket to its protocol."""
+    """Closing the listener ends a connection at every step of being accepted."""
     monkeypatch.setattr("conveyor_raft.transport.tcp._GREETING_SECONDS", 60.0)
     listener = TcpListener()
     await listener.start("127.0.0.1", 1)

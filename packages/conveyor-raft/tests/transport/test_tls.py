@@ -1,4 +1,4 @@
-"""Nodes that speak by certificate, over real sockets: who gets through, who does not, renewal."""
+"""Mutual TLS between nodes over real sockets: authentication and renewal."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ AUTHORITY = Authority()
 
 
 class Nodes:
-    """Transports by certificate, each with its folder."""
+    """TLS transports, each with its own certificate directory."""
 
     def __init__(self, folder: Path, listener: Callable[..., Listener]) -> None:
         self._folder = folder
@@ -47,7 +47,7 @@ class Nodes:
         wall: Callable[[], float] | None = None,
         claims: int | None = None,
     ) -> GrpcTransport:
-        """Start a node with the certificate of `node_id` that is `claims`, if that is another."""
+        """Start a node with the certificate of `node_id` that may claim another ID."""
         tls = authority.write(self.folder(node_id), node_id)
         clock = {} if wall is None else {"wall": wall}
         credentials = Credentials(tls, NodeId(node_id), **clock)
@@ -67,7 +67,7 @@ class Nodes:
             await one.until(lambda one=one: sum(one.peers.values()) == len(self.listeners) - 1)
 
     async def meet(self, start: int, to: int) -> None:
-        """Have a message arrive."""
+        """Send a message and wait until it arrives."""
         one, other = self.listeners[start], self.listeners[to]
         before = len(other.messages)
         self.transports[start].send(one.message(to))
@@ -83,7 +83,7 @@ async def nodes(tmp_path: Path, listener: Callable[..., Listener]) -> AsyncItera
 
 
 async def test_nodes_meet_by_certificate(nodes: Nodes) -> None:
-    """Hello without an id, then messages both ways."""
+    """Nodes with valid certificates exchange Hello and messages in both directions."""
     first = await nodes.start(1)
     await nodes.start(2)
     one, other = nodes.listeners[1], nodes.listeners[2]
@@ -100,7 +100,7 @@ def plain(address: str) -> grpc.aio.Channel:
 
 
 def secured(issued: Issued | None, authorities: bytes = AUTHORITY.pem, name: int = 2) -> Any:
-    """Return a function that makes a channel as a foreign program would."""
+    """Return a function that opens a channel as an external program would."""
 
     def dial(address: str) -> grpc.aio.Channel:
         pair = () if issued is None else (issued.key, issued.certificate)
@@ -167,7 +167,7 @@ SERVER_ONLY = [ExtendedKeyUsageOID.SERVER_AUTH]
     ],
 )
 async def test_strangers_get_nowhere(nodes: Nodes, dial: Any, code: grpc.StatusCode) -> None:
-    """By no RPC of the port: no greeting, no snapshot, no hello, and nothing reaches the node."""
+    """Every RPC rejects a client without the right node certificate."""
     transport = await nodes.start(2)
     other = nodes.listeners[2]
     greeting = encode_greeting(other.own._replace(node_id=NodeId(1)), NodeId(2))
@@ -198,7 +198,7 @@ async def test_strangers_get_nowhere(nodes: Nodes, dial: Any, code: grpc.StatusC
 
 
 async def test_another_node_at_the_address_is_not_spoken_to(nodes: Nodes) -> None:
-    """The client checks as well: node 3 stands where node 2 is expected, and says it is node 2."""
+    """The client rejects a server whose certificate belongs to another node."""
     await nodes.start(1)
     await nodes.start(3, claims=2)
     one, impostor = nodes.listeners[1], nodes.listeners[3]
@@ -213,7 +213,7 @@ async def test_another_node_at_the_address_is_not_spoken_to(nodes: Nodes) -> Non
 
 
 async def test_hello_says_what_is_wrong_with_a_certificate(nodes: Nodes) -> None:
-    """It is the first thing that operators see of each other's mistakes."""
+    """A failed Hello explains the certificate problem."""
     first = await nodes.start(1)
     await nodes.start(2, authority=Authority("foreign"))
     one, other = nodes.listeners[1], nodes.listeners[2]
@@ -221,13 +221,13 @@ async def test_hello_says_what_is_wrong_with_a_certificate(nodes: Nodes) -> None
         OSError, match="cannot verify the server's certificate: unable to get local issuer"
     ):
         await first.hello(other.address, one.member())
-    with pytest.raises(OSError):  # nobody is there
+    with pytest.raises(OSError):  # Nothing listens here.
         await first.hello("127.0.0.1:1", one.member())
 
 
 @asynccontextmanager
 async def chatting(nodes: Nodes) -> AsyncIterator[None]:
-    """Have every node send to every other one all the time, as leaders do."""
+    """Make every node send messages to every other node continuously."""
 
     async def chat() -> None:
         number = 0
@@ -244,7 +244,7 @@ async def chatting(nodes: Nodes) -> AsyncIterator[None]:
 
 
 async def test_renewal_loses_no_message_and_no_connection(nodes: Nodes) -> None:
-    """New leaves, a second authority, leaves of the second, the first one dropped: under load."""
+    """Renewing certificates and rotating the CA under load loses no message or connection."""
     for node_id in (1, 2, 3):
         await nodes.start(node_id)
     nodes.connect()
@@ -269,14 +269,14 @@ async def test_renewal_loses_no_message_and_no_connection(nodes: Nodes) -> None:
     for node_id, one in nodes.listeners.items():
         assert one.ups == ups[node_id], "a connection was lost"
         for sender in nodes.transports.keys() - {node_id}:
-            # One may overtake another where a TCP connection takes over from a stream.
+            # Messages may be reordered when a TCP connection takes over from a stream.
             terms = sorted(message.term for message in one.messages if message.sender == sender)
             assert terms == list(range(terms[0], terms[-1] + 1, 6)), "each comes, and comes once"
         assert nodes.transports[node_id].statistics()["messages_dropped"] == 0
 
 
 async def test_streams_of_a_dropped_authority_are_cut(nodes: Nodes) -> None:
-    """A connection does not outlive the trust that it began with."""
+    """A connection is closed when its CA is no longer trusted."""
     await nodes.start(1)
     await nodes.start(2)
     nodes.connect()
@@ -289,7 +289,7 @@ async def test_streams_of_a_dropped_authority_are_cut(nodes: Nodes) -> None:
 
 
 async def test_a_clock_that_is_set_back_cuts_nothing(nodes: Nodes) -> None:
-    """A certificate that was valid has not been issued in the future."""
+    """Setting the clock back does not invalidate an established connection."""
     shift = 0.0
     await nodes.start(1)
     second = await nodes.start(2, wall=lambda: time.time() + shift)
@@ -305,7 +305,7 @@ async def test_a_clock_that_is_set_back_cuts_nothing(nodes: Nodes) -> None:
 
 
 async def test_intermediate_authorities_come_with_the_certificate(nodes: Nodes) -> None:
-    """The nodes trust the root alone."""
+    """Nodes that trust only the root accept a certificate with its intermediate CA."""
     middle = Authority("middle", parent=AUTHORITY)
 
     class Chained(Authority):
@@ -323,7 +323,7 @@ async def test_intermediate_authorities_come_with_the_certificate(nodes: Nodes) 
 
 
 async def test_streams_of_an_expired_certificate_are_cut(nodes: Nodes) -> None:
-    """The clock goes on, and the peer does not renew."""
+    """A connection is closed when the peer's certificate expires."""
     shift = 0.0
     await nodes.start(1)
     await nodes.start(2, wall=lambda: time.time() + shift)
@@ -331,5 +331,5 @@ async def test_streams_of_an_expired_certificate_are_cut(nodes: Nodes) -> None:
     await nodes.connected()
     shift = 100_000.0
     write(nodes.folder(2), AUTHORITY.issue_node(2, valid_for=200_000), AUTHORITY.pem)
-    assert await nodes.transports[2].renew()  # wakes those who watch; else within a minute
+    assert await nodes.transports[2].renew()  # This triggers the check at once.
     await nodes.listeners[1].until(lambda: not nodes.listeners[1].peers[2])

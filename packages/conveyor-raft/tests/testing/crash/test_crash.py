@@ -1,4 +1,4 @@
-"""The crash harness sees everything, rebuilds what a disk may hold, and finds what is lost."""
+"""The crash harness records all I/O, builds possible disk images and detects losses."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ CARELESS = "conveyor_raft.testing.crash.lives:CarelessStorage"
 
 
 def outcomes(disk: Disk, tries: int = 200) -> set[str]:
-    """What a crash may leave of the file `a`, in words."""
+    """Return the possible contents of the file `a` after a crash."""
     chance = random.Random(1)
     found = set()
     for _ in range(tries):
@@ -57,7 +57,7 @@ def outcomes(disk: Disk, tries: int = 200) -> set[str]:
 
 
 def test_only_what_was_flushed_is_certain() -> None:
-    """Content after a flush of the file, its name after one of the directory."""
+    """Content is durable after a file flush, and a name after a directory flush."""
     disk = Disk()
     disk.apply(Create("a"))
     disk.apply(WriteBytes("a", 0, b"new"))
@@ -69,7 +69,7 @@ def test_only_what_was_flushed_is_certain() -> None:
 
 
 def test_sectors_are_kept_one_by_one() -> None:
-    """A long write may be there in parts, in any of them, and what is missing reads as zeros."""
+    """Any subset of a write's sectors may survive, and missing ones read as zeros."""
     disk = Disk()
     disk.apply(Create("a"))
     disk.apply(FlushDirectory(""))
@@ -96,7 +96,7 @@ def test_names_change_in_one_step() -> None:
 @pytest.mark.asyncio
 @pytest.mark.parametrize("seed", range(3))
 async def test_everything_is_recorded(tmp_path: Path, seed: int) -> None:
-    """The recorded operations, repeated, lead to exactly the files that are really there."""
+    """Replaying the recorded operations reproduces the real files exactly."""
     recorder = await record(SQLiteLogStorage, tmp_path / "life", make_plan(seed, 40))
     disk, acknowledged = replayed(recorder.operations)
     assert disk.now() == read_image(tmp_path / "life")
@@ -106,7 +106,7 @@ async def test_everything_is_recorded(tmp_path: Path, seed: int) -> None:
 
 @pytest.mark.skipif(shutil.which("strace") is None, reason="strace is not installed")
 def test_the_system_sees_what_is_recorded(tmp_path: Path) -> None:
-    """Each flush of the recording is one that the kernel was asked for, SQLite's own included."""
+    """The recorded flushes, including SQLite's, match those that strace sees."""
     life, trace = tmp_path / "life", tmp_path / "trace"
     script = (
         "import asyncio, collections, json, pathlib\n"
@@ -131,7 +131,7 @@ def test_the_system_sees_what_is_recorded(tmp_path: Path) -> None:
 
 @pytest.mark.asyncio
 async def test_a_life_ends_in_the_state_that_was_planned(tmp_path: Path) -> None:
-    """The plan knows what every step leads to."""
+    """Running a plan ends in the state that the plan predicts."""
     steps = make_plan(7, 60)
     await record(SQLiteLogStorage, tmp_path / "life", steps)
     storage = SQLiteLogStorage(tmp_path / "life" / DATA)
@@ -144,7 +144,7 @@ async def test_a_life_ends_in_the_state_that_was_planned(tmp_path: Path) -> None
 
 @pytest.mark.asyncio
 async def test_our_storage_loses_nothing(tmp_path: Path) -> None:
-    """A few images, damages and faults of one life each; CI tries thousands."""
+    """A small sample of crash images, damage and I/O faults shows no loss."""
     where = (3, tmp_path, tmp_path / "kept", OURS)
     report = await ImageRun(*where).run("images", 16)
     report.add(await DamageRun(*where).run(24))
@@ -157,7 +157,7 @@ async def test_our_storage_loses_nothing(tmp_path: Path) -> None:
 
 
 def test_a_storage_that_does_not_flush_is_found_out(tmp_path: Path) -> None:
-    """The same images, recorded with `synchronous=NORMAL`, show losses; each is kept."""
+    """With `synchronous=NORMAL`, the harness finds losses and keeps them for replay."""
     run = ImageRun(1, tmp_path, tmp_path / "kept", OURS)
     report = asyncio.run(run.run("images", 20, CARELESS))
     assert report.total("images", "lost", "false alarm") > 0
@@ -167,7 +167,7 @@ def test_a_storage_that_does_not_flush_is_found_out(tmp_path: Path) -> None:
 
 @pytest.mark.asyncio
 async def test_a_lost_entry_and_a_forged_one_are_losses(tmp_path: Path) -> None:
-    """Whole or suspect, or it is a failure."""
+    """The harness distinguishes whole, lost, suspect, false-alarm and refused states."""
     steps = make_plan(5, 12)
     await record(SQLiteLogStorage, tmp_path / "life", steps)
     known = states_of(steps)
@@ -188,7 +188,7 @@ async def test_a_lost_entry_and_a_forged_one_are_losses(tmp_path: Path) -> None:
 
 
 def test_a_child_tells_how_far_it_came() -> None:
-    """Also if it is killed."""
+    """A child process reports its last step even if it exits abruptly."""
 
     def work(tell: object) -> None:
         assert callable(tell)
@@ -203,7 +203,7 @@ def test_a_child_tells_how_far_it_came() -> None:
 def test_a_run_tells_what_it_found(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Failures, a self-test that found nothing and skipped parts are all said, and in JSON."""
+    """The report includes a self-test that found nothing and skipped parts, also as JSON."""
 
     def perform(_: object) -> Report:
         report = Report()
@@ -222,7 +222,7 @@ def test_a_run_tells_what_it_found(
 
 
 def test_failures_are_kept_for_a_replay(tmp_path: Path) -> None:
-    """The disk and the case; the command to replay it stands beside."""
+    """A failure is saved with its disk image and a replay command."""
     report = Report()
     case = Case("damage", 5, 12, 12, "flip raft.db 3")
     report.fail(case, Judgement(DiskVerdict.LOST, "gone"), {"data": None, "data/x": b"1"}, tmp_path)
@@ -232,7 +232,7 @@ def test_failures_are_kept_for_a_replay(tmp_path: Path) -> None:
 
 
 def test_why_there_are_no_power_cuts_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without root, without the tools."""
+    """The harness reports that power cuts need root and the file system tools."""
     monkeypatch.setattr("os.geteuid", lambda: 1000)
     assert "root" in power_cuts.obstacle()
     monkeypatch.setattr("os.geteuid", lambda: 0)
@@ -241,7 +241,7 @@ def test_why_there_are_no_power_cuts_is_said(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_an_image_goes_to_a_disk_and_back(tmp_path: Path) -> None:
-    """Directories, empty files and contents."""
+    """An image with directories and empty files round-trips through a real disk."""
     image = {"a": None, "a/b": b"", "c": b"content"}
     write_image(image, tmp_path / "image")
     assert read_image(tmp_path / "image") == image
@@ -250,7 +250,7 @@ def test_an_image_goes_to_a_disk_and_back(tmp_path: Path) -> None:
 
 @pytest.mark.skipif(bool(power_cuts.obstacle()), reason=power_cuts.obstacle() or "possible")
 def test_a_mount_that_another_program_holds_is_waited_for(tmp_path: Path) -> None:
-    """It would come back shut down, and the storage on it would be found unreadable."""
+    """Remounting waits for other holders, or the file system would stay shut down."""
     try:
         with power_cuts.file_system(tmp_path) as mounted:
             (mounted.path / "file").write_text("kept")
