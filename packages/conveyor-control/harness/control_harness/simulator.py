@@ -1,7 +1,7 @@
-"""Play seeded scenarios of the control plane: `python -m conveyor_control.testing.simulator`.
+"""Run seeded control plane scenarios: `python -m conveyor_control.testing.simulator`.
 
-Each seed plays one scenario of `scenarios/`, in turn or the one that `--scenario` names. One that
-breaks a rule prints the command that replays it.
+Each seed runs one scenario from `scenarios/`, in rotation or as selected by `--scenario`. A failing
+seed prints the command that replays it.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _MODULE = "python -m conveyor_control.testing.simulator"
 
 
 class Outcome(NamedTuple):
-    """What came of one seed; `problem` is the rule that does not hold, if there is one."""
+    """The result of one seed. `problem` is the violated invariant, if any."""
 
     seed: int
     scenario: str
@@ -38,13 +38,13 @@ def scenario_names() -> list[str]:
 
 
 def play(seed: int, scenario: str | None = None) -> Outcome:
-    """Play one seed."""
+    """Run one seed."""
     names = scenario_names()
     name = scenario or names[seed % len(names)]
     run = import_module(f"{scenarios.__name__}.{name}").run
     try:
         return Outcome(seed, name, run_simulated(run, seed))
-    except Exception as error:  # whatever it is, the seed has found it
+    except Exception as error:  # Any exception is a failure.
         return Outcome(seed, name, 0, f"{type(error).__name__}: {error}")
 
 
@@ -57,7 +57,7 @@ def _outcomes(seeds: Sequence[int], scenario: str | None, jobs: int) -> Iterator
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Play seeds and print what came of them; 1 if a rule was broken."""
+    """Run seeds, print the results, and return 1 if an invariant was violated."""
     parser = argparse.ArgumentParser(prog=_MODULE, description=(__doc__ or "").split("\n")[0])
     parser.add_argument("--seeds", type=int, default=100, help="how many seeds (%(default)s)")
     parser.add_argument("--first", type=int, default=0, help="the first one (%(default)s)")
@@ -66,11 +66,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes")
     parser.add_argument("--stop", action="store_true", help="stop at the first broken rule")
     options = parser.parse_args(arguments)
-    logging.disable(logging.ERROR)  # stores that fail are what is played
+    logging.disable(logging.ERROR)  # Store failures are injected on purpose.
     seeds = range(options.first, options.first + options.seeds)
     if options.seed is not None:
         seeds, options.jobs = range(options.seed, options.seed + 1), 1
-    logging.disable()  # What nodes complain of is what the scenarios do to them.
+    logging.disable()  # The nodes would only log the injected faults.
     began, events, failed = time.monotonic(), 0, 0
     for outcome in _outcomes(seeds, options.scenario, options.jobs):
         events += outcome.events

@@ -1,6 +1,6 @@
-"""`SwallowingProxy`: connections that are open, and on which nothing comes any more.
+"""`SwallowingProxy`: connections that stay open but deliver nothing.
 
-So they are when a machine has gone without a word, or a firewall has forgotten them.
+This happens when a machine disappears or a firewall drops its connection state.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ import asyncio
 
 
 class SwallowingProxy:
-    """Stands before a node; connections can begin to swallow whatever is sent on them."""
+    """A proxy in front of a node that can silently drop all traffic."""
 
     def __init__(self) -> None:
         self._servers: list[asyncio.Server] = []
@@ -17,7 +17,7 @@ class SwallowingProxy:
         self._tasks: list[asyncio.Task[None]] = []
 
     async def lead_to(self, address: str, at: str = "127.0.0.1") -> str:
-        """Return an address on the host `at` that leads to another one."""
+        """Return an address on the host `at` that forwards to another address."""
         host, _, port = address.rpartition(":")
 
         async def connect(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -31,12 +31,12 @@ class SwallowingProxy:
         return f"{at}:{server.sockets[0].getsockname()[1]}"
 
     def swallow(self) -> None:
-        """Let nothing more through on the connections that there are."""
+        """Drop all further traffic on the existing connections."""
         for task in self._tasks:
             task.cancel()
 
     async def close(self) -> None:
-        """End everything."""
+        """Close the listeners and all connections."""
         self.swallow()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         for writer in self._writers:

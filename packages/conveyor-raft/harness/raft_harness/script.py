@@ -1,4 +1,4 @@
-"""One cluster under the commands of a script; `scripts` says what they mean."""
+"""A cluster that executes script commands. `scripts` documents the commands."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _NEWS = re.compile(r"  (node \d+ is|(token|read|transfer) \d+) ")
 
 
 class ScriptError(ValueError):
-    """A command makes no sense; the message says which and why."""
+    """A script command is invalid."""
 
 
 class Script:

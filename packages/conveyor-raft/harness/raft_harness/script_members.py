@@ -1,4 +1,4 @@
-"""Memberships in scripts: what is to become of whom, and who belongs to the cluster now."""
+"""Parses and formats membership changes in scripts."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from conveyor_raft.testing.simulated_node import SimulatedNode
 
 
 def parse_change(nodes: Mapping[int, SimulatedNode], named: Mapping[str, str]) -> MembershipChange:
-    """Build the change of `add=4,5 promote=4 demote=3 remove=1 update=2@host:1 expected=7/2`.
+    """Parse `add=4,5 promote=4 demote=3 remove=1 update=2@host:1 expected=7/2`.
 
-    A node that exists is added with its incarnation, so that it is told from one without its disk.
+    An existing node is added with its incarnation, which distinguishes it from a wiped node.
     """
     words = dict(named)
     expected = words.pop("expected", "")
@@ -36,7 +36,7 @@ def _member(nodes: Mapping[int, SimulatedNode], word: str) -> Member:
 
 
 def describe_membership(membership: Membership | None) -> str:
-    """Say who votes, who learns, and which half is on its way out."""
+    """Describe the voters, the learners and any outgoing configuration."""
     if membership is None:
         return "knows no configuration"
     parts = [f"voters {_names(membership.voters)}"]

@@ -1,8 +1,7 @@
-"""What is on its way between the nodes of a script: messages, and snapshots beside them.
+"""The messages and snapshots in flight between the nodes of a script.
 
-A message lies on the wire until the script says what becomes of it. A snapshot is offered, and may
-arrive in pieces or whole; its bytes stand for its state, so equal states are equal bytes, whoever
-sends them.
+A message stays in flight until the script delivers or drops it. An offered snapshot may arrive
+whole or in chunks. Equal states have equal bytes, regardless of the sender.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ def pick(wire: Sequence[Message], words: Sequence[str], named: Mapping[str, str]
 
 
 class Offer(NamedTuple):
-    """What a leader's core wants sent, with the state that it stands for."""
+    """A snapshot that a leader wants to send, with its state."""
 
     sender: int
     send: SnapshotSend
@@ -46,12 +45,12 @@ class Offer(NamedTuple):
 
     @property
     def name(self) -> SnapshotName:
-        """How the receiver tells them from others."""
+        """The name that identifies the snapshot to the receiver."""
         return name_of(self.send.meta.last_id, self.data)
 
 
 class Offers:
-    """The offers of one script that have not ended."""
+    """The pending snapshot offers of one script."""
 
     def __init__(self) -> None:
         self._open: list[Offer] = []
@@ -73,7 +72,7 @@ class Offers:
         first: int,
         length: int,
     ) -> str:
-        """Let a piece of the oldest matching offer arrive; say how much is there then."""
+        """Deliver a chunk of the oldest matching offer and report the progress."""
         offers = [offer for offer in self._open if matches(offer.send.message, words)]
         if not offers:
             raise ValueError("no such snapshot is offered")
@@ -88,7 +87,7 @@ class Offers:
 
 
 def send_rest(peer: SimulatedNode, offer: Offer) -> str:
-    """Let everything arrive that a peer lacks of a snapshot; say from where on, if not from 0."""
+    """Deliver the rest of a snapshot, and report the starting offset unless it is 0."""
     offset = peer.incoming.offset(offer.name)
     peer.incoming.add(offer.name, offset, offer.data[offset:])
     peer.incoming.take(offer.name)

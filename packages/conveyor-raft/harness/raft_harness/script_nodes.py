@@ -1,8 +1,8 @@
-"""The nodes of a script: real cores, with a state machine of which three commands are special.
+"""The nodes of a script: real cores and a state machine with three special commands.
 
-`refuse` is refused by every node alike, which is a result; `break` is what the machine fails at,
-and its node stops there, as a real one does; `clock` does what no state machine may, and takes in
-the time of its own node. All others are added up, so equal sums mean equal commands.
+Every node rejects `refuse`, which is a normal result. `break` makes the machine fail and stops its
+node. `clock` reads the node's clock, which a state machine must never do. All other commands are
+summed, so equal sums mean equal commands.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ from raft_harness.script_words import NoChance, describe_entries
 _CLUSTER = ClusterId(b"script")
 
 
-class MachineBroke(Exception):  # noqa: N818 - the name is what happened
-    """The state machine failed at an entry; its node must not go on."""
+class MachineBroke(Exception):  # noqa: N818 - the name describes the event
+    """The state machine failed at an entry, so its node must stop."""
 
 
 class ScriptMachine(RunningChecksum):
-    """`refused` are the entries that were refused since somebody looked."""
+    """A script's state machine. `refused` holds the unreported rejected entries."""
 
     __slots__ = ("_clock", "refused")
 
@@ -81,7 +81,7 @@ def found_node(
 
 
 def apply_next(node: SimulatedNode, states: States) -> Iterator[str]:
-    """Let a node apply what is next, and say what came of it; it may be down afterwards."""
+    """Apply a node's next entries and describe the result. The node may stop."""
     try:
         frames = node.apply_next()
     except MachineBroke as broke:

@@ -1,8 +1,7 @@
-"""What a script says beside its messages: forged messages, expectations, and nodes in words.
+"""Forged messages, expectations and node descriptions for scripts.
 
-`forge` makes a message that no node has sent: late, foreign, of another stream. `expect` states the
-point of a scenario in the script itself, so that `--rewrite` can renew a transcript but never turn
-a broken scenario into the rule.
+`forge` builds a message that no node sent, such as a late or foreign one. `expect` states an
+assertion in the script itself, so that `--rewrite` cannot make a broken scenario pass.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ def paper_options(named: Mapping[str, str]) -> CoreOptions:
 
 
 class NoChance:
-    """Every draw is the smallest: timers run out when the script says so."""
+    """A random source that returns the minimum, so that the script controls the timers."""
 
     def randint(self, a: int, _b: int, /) -> int:
         """Return the smallest."""
@@ -142,14 +141,14 @@ def describe_entries(frames: Sequence[Frame]) -> Iterator[str]:
 
 
 def describe_refusal(refused: Refused) -> str:
-    """Say why, and who leads or is to lead."""
+    """Describe a rejection and its leader hint."""
     hint = "is to lead" if refused.reason is RefusedReason.TRANSFERRING else "leads"
     leader = f", node {refused.leader_id} {hint}" if refused.leader_id else ""
     return f"{refused.reason.value}{leader}"
 
 
 def describe_node(node: SimulatedNode) -> str:
-    """Say what a node is: role, term, log and indexes."""
+    """Describe a node's role, term, log and indexes."""
     if node.down:
         return f"down; its disk ends at {node.disk.last_index}"
     core = node.core

@@ -1,21 +1,21 @@
-"""Scenarios as text: commands, and beside each the full transcript of what the cluster did.
+"""Check or rewrite Raft scenarios, which are commands with their expected transcripts.
 
     python -m conveyor_raft.testing.scripts [--rewrite] FILE...
 
-What for: a script is a test that reads like documentation, and a change of behaviour shows in
-review as a difference in prose. After `--rewrite` the transcripts are what the code does now; the
-reviewer judges whether it should (the idea is etcd's `rafttest`).
+A script is a test that reads like documentation, so a change in behavior shows up as a readable
+diff. `--rewrite` regenerates the transcripts for review. The idea comes from etcd's `rafttest`.
 
-A script is blocks, parted by empty lines: comments begin with `#`; one command; `----`; transcript.
-Nothing happens that no command says: messages lie on the wire until they are delivered or dropped,
-writes lie before the disk until `write`, clocks stand still until `campaign` or `heartbeat`.
+A script consists of blocks that are separated by empty lines. A block has optional `#` comments,
+one command, `----` and the transcript. Nothing happens without a command: messages stay in flight
+until they are delivered or dropped, writes are pending until `write`, and clocks are frozen until
+a command advances them.
 
     cluster 3 [option=number ...]  three fresh nodes, with fields of `CoreOptions`; without
                                    `pre_vote=1` and `check_quorum=1` elections are the paper's;
-                                   with `pipelined=1` several writes are on their way to a disk
+                                   with `pipelined=1` several writes are in flight to a disk
     pass MS [N...]                 let time pass for these nodes (or all); due timers run out
-    freeze MS N...                 let time pass while these processes stand still
-    campaign N                     let the node's patience end: it begins an election
+    freeze MS N...                 let time pass while these processes are suspended
+    campaign N                     expire the node's election timer
     wake N                         let the node's next timer run out: heartbeats, asking again
     propose N WORD...              propose commands, in one frame; `refuse`, `break` and `clock` are
                                    what the state machine refuses, fails at, and must not look at
@@ -24,18 +24,18 @@ writes lie before the disk until `write`, clocks stand still until `campaign` or
     deliver [A->B] [Kind]          deliver matching messages, oldest first (skip=K, n=K: only some);
                                    also A-> or ->B
     drop ... | copy ...            lose them; deliver copies of them
-    forge A->B Kind term=T F=V...  deliver a message that nobody sent (`script_words` says how)
+    forge A->B Kind term=T F=V...  deliver a fabricated message (`script_words` says how)
     write N [n=K [at_once]]        let (K) writes become durable; all of them before N is told
     report N ID                    tell node N again, or late, that its writes up to ID are durable
     apply N                        let what is committed be applied
     fail N                         let the node's oldest write fail
-    settle [N...]                  deliver, write and apply until these nodes (or all) are at rest
+    settle [N...]                  deliver, write and apply until these nodes (or all) are idle
     peer N M up|down               tell node N that its connection to node M came up or went down
     spawn N | wipe N               a new node with an empty disk; give node N an empty disk
     change N add=4 promote=4 ...   begin to change the membership (also demote, remove, update,
                                    expected=INDEX/TERM)
     members [N...]                 print who belongs to the cluster, as these nodes know it
-    crash N [kept=K] | restart N   lose the process and what is under way to it; K writes are kept
+    crash N [kept=K] | restart N   lose the process and messages in flight to it; K writes are kept
     forget N K                     let a dead node's disk lose its vote and all entries from K on
     snapshot N                     take a snapshot of the node's state
     stream [A->B] | break [A->B]   deliver what is missing of offered snapshots; end their streams
@@ -63,7 +63,7 @@ __all__ = ["Script", "ScriptError", "main", "run_script"]
 
 
 def run_script(text: str) -> str:
-    """Perform all commands of a script; return it with the transcripts as they are now."""
+    """Run all commands of a script and return it with up-to-date transcripts."""
     script = Script()
     blocks = []
     for block in text.strip().split("\n\n"):

@@ -1,1 +1,1 @@
-"""The simulated world in which the SDK's own exactly-once code is tried; see `simulator`."""
+"""A simulation that tests the SDK's exactly-once code. See `simulator`."""

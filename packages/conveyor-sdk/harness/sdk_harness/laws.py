@@ -1,4 +1,4 @@
-"""What has to hold in every world, as somebody outside of the services can tell."""
+"""The invariants of every world, as seen from outside the services."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ Source = tuple[str, int]
 """Partition and offset of a record."""
 
 
-class Violated(AssertionError):  # noqa: N818 - says what is the matter
-    """A law does not hold."""
+class Violated(AssertionError):  # noqa: N818 - reads as "a law is violated"
+    """An invariant was violated."""
 
 
 class Laws:
-    """Remembers what was seen so far.
+    """Checks the invariants against all observations so far.
 
     Args:
-        read: Returns the rows that anybody can read in the target.
+        read: Returns the rows that are visible in the destination.
     """
 
     def __init__(self, read: Callable[[], Sequence[str]]) -> None:
@@ -31,14 +31,14 @@ class Laws:
         """By partition, offset and number of the output."""
 
     def answered(self, source: Source, outputs: Sequence[bytes], *, is_marked: bool) -> None:
-        """A record gives the same each time; one that is below a mark may give nothing."""
+        """Check that a record's outputs never change. Below a mark they may be empty."""
         if is_marked and not outputs:
             return
         if self._answers.setdefault(source, outputs) != outputs:
             raise Violated(f"one answer to a record: {source} has had two")
 
     def look(self) -> None:
-        """A row that was seen stays as it is, and is the only one of its output."""
+        """Check that visible rows never change and that each output has one row."""
         rows = self._read()
         if gone := self._rows.difference(rows):
             raise Violated(f"what is seen stays: {len(gone)} rows are gone")
@@ -49,12 +49,12 @@ class Laws:
             raise Violated(f"nothing twice: {len(rows)} rows of {len(self._shown)} outputs")
 
     def written(self, payload: bytes) -> None:
-        """What a sink says that it has written was there at the last look."""
+        """Check that the rows that a sink reports as written are visible."""
         if _output(payload) not in self._shown:
             raise Violated(f"what is answered can be seen: {_output(payload)} cannot")
 
     def ended(self, wanted: Reckoning, states: Mapping[str, Mapping[str, int]]) -> None:
-        """Rows and states are those of the plain calculation."""
+        """Check the final rows and states against the reference calculation."""
         self.look()
         values = map(json.loads, self._rows)
         rows = Counter((one["word"], one["rank"], one["copy"]) for one in values)

@@ -1,7 +1,7 @@
-"""Processes that can die between any two steps, and a SQLite file that fails under them.
+"""Processes that can die between any two steps, and a SQLite file that can fail.
 
-A *step* is a statement, or what a target does. A process that has died takes no further one: its
-code unwinds, but whatever it would tidy up stays as it is, and nobody hears its answer.
+A step is a SQL statement or an operation of a destination. A dead process takes no further step:
+its code unwinds, but its cleanup has no effect and its response is lost.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from conveyor_sdk.destinations.sqlite.connection import HandlerConnection
 from conveyor_sdk.destinations.sqlite.database import SqliteDatabase
 
 _TAKING_BACK = ("ROLLBACK", "RELEASE", "COMMIT")
-"""Where the disk fails in one of these, SQLite ends the whole transaction."""
+"""A disk failure in one of these statements makes SQLite roll back the transaction."""
 
 
 class Died(BaseException):
@@ -24,11 +24,11 @@ class Died(BaseException):
 
 
 class Process:
-    """One life of a service.
+    """One run of a service, from its start to its death.
 
     Args:
-        fate: Asked before each step; says whether the process dies there. Others may act meanwhile.
-        happens: Says whether a fault of this name happens now.
+        fate: Decides before each step whether the process dies. It may run other processes.
+        happens: Decides whether the named fault occurs now.
     """
 
     def __init__(self, fate: Callable[[], bool], happens: Callable[[str], bool]) -> None:
@@ -37,10 +37,10 @@ class Process:
         self.is_dead = False
 
     def step(self) -> None:
-        """Come to the next step.
+        """Advance to the next step.
 
         Raises:
-            Died: It does not get there.
+            Died: The process died.
         """
         self.is_dead = self.is_dead or self._fate()
         if self.is_dead:
@@ -55,12 +55,12 @@ class FailingSqlite(SqliteDatabase):
         self._process = process
 
     def _flush_later(self) -> None:
-        """No thread does: the seed says when."""
+        """Start no flush thread, because the seed decides when to flush."""
 
     def _connect(self) -> HandlerConnection:
         connection = super()._connect()
-        connection.execute("PRAGMA busy_timeout = 0")  # whoever has the lock stands still
-        connection.execute("PRAGMA synchronous = OFF")  # the power stays on
+        connection.execute("PRAGMA busy_timeout = 0")  # The lock holder is suspended.
+        connection.execute("PRAGMA synchronous = OFF")  # Power cuts are not simulated.
         for name in ("execute", "executemany"):
             setattr(connection, name, partial(self._run, connection, getattr(connection, name)))
         return connection

@@ -1,8 +1,8 @@
-"""The handlers of the simulated pipeline, and what plain Python says that they come to.
+"""The handlers of the simulated pipeline, and a reference calculation of their results.
 
-A transform counts words. Of the n-th time of a word it makes n % 3 outputs, so what is counted
-twice or not at all changes the outputs of the others. Each call stamps what it makes: no two make
-the same. Handlers fail only after they have changed something.
+A transform counts words. For the n-th occurrence of a word it emits n % 3 outputs, so a lost or
+duplicated record changes later outputs. Each call gives its outputs a unique stamp. Handlers fail
+only after they have made a change.
 """
 
 from __future__ import annotations
@@ -20,20 +20,20 @@ from conveyor_sdk.state import State
 from sdk_harness.processes import Process
 
 BAD_WORD = "bad"
-"""The transform rejects it."""
+"""The word that the transform rejects."""
 BAD_RANK = 4
-"""The sink rejects what is made of a word at this time."""
+"""The occurrence of a word whose outputs the sink rejects."""
 CREATE = "CREATE TABLE written (row TEXT)"
 
 Value = dict[str, Any]
 
 
 class Reckoning(NamedTuple):
-    """What a pipeline comes to.
+    """The expected result of a pipeline.
 
     Attributes:
-        rows: How often the target has each word with a rank and the number of an output.
-        states: By name.
+        rows: The number of rows for each word, rank and output number.
+        states: The states by name.
     """
 
     rows: Counter[tuple[str, int, int]]
@@ -41,7 +41,7 @@ class Reckoning(NamedTuple):
 
 
 def reckoned(words: Sequence[str]) -> Reckoning:
-    """Return what these words come to, in whichever order they are handled."""
+    """Return the expected result for these words, which is independent of their order."""
     times = Counter(word for word in words if word != BAD_WORD)
     rows = Counter(
         (word, rank, copy)

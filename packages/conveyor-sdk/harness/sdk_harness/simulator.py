@@ -1,10 +1,9 @@
-"""Try the SDK's exactly-once code in seeded worlds: real handlers, real SQLite, no network.
+"""Test the SDK's exactly-once code with real handlers and SQLite, without a network.
 
     python -m conveyor_sdk.testing.simulator --seeds 300
 
-It is for those who change the SDK. What befalls a world is in `world`, what has to hold
-in `laws`. In the scenario `every_step` nothing goes wrong but one death, and a small
-world is played once for each step that it has.
+This tool is for SDK developers. `world` defines the faults and `laws` the invariants. The scenario
+`every_step` runs a small world once per step, with a single crash at that step.
 """
 
 from __future__ import annotations
@@ -36,12 +35,12 @@ _SMALL_BOUNDS = (
     (remembered_state, "ENTRIES_MAX", 8),
     (state_log, "LOG_CHARACTERS_MAX", 600),
 )
-"""Each holds in one world of three: no world would reach the real ones."""
-_MEMORY = Path("/dev/shm")  # noqa: S108 - for a folder of its own
+"""Lowered limits, each used in one world in three, because no world reaches the real ones."""
+_MEMORY = Path("/dev/shm")  # noqa: S108 - we use a new directory there
 
 
 class Outcome(NamedTuple):
-    """What came of a seed; `problem` is empty if all laws have held."""
+    """The result of one seed. `problem` is empty if it passed."""
 
     seed: int
     steps: int
@@ -50,7 +49,7 @@ class Outcome(NamedTuple):
 
 
 def play(seed: int, scenario: str = "storm") -> Outcome:
-    """Play one seed."""
+    """Run one seed."""
     if scenario == "storm":
         return _play(seed, None)
     calm = _play(seed, 0)
@@ -72,7 +71,7 @@ def _play(seed: int, death: int | None) -> Outcome:
         )
         try:
             world.run()
-        except Exception as error:  # whatever it is, the seed has found it
+        except Exception as error:  # Any exception is a failure.
             return Outcome(seed, world.steps, world.faults, f"{type(error).__name__}: {error}")
     return Outcome(seed, world.steps, world.faults)
 
@@ -86,7 +85,7 @@ def _outcomes(seeds: Sequence[int], scenario: str, jobs: int) -> Iterator[Outcom
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Play seeds and print what came of them; 1 if a law was broken."""
+    """Run seeds, print the results, and return 1 if an invariant was violated."""
     parser = argparse.ArgumentParser(prog=_MODULE, description=(__doc__ or "").split("\n")[0])
     parser.add_argument("--seeds", type=int, default=100, help="how many seeds (%(default)s)")
     parser.add_argument("--first", type=int, default=0, help="the first one (%(default)s)")
@@ -98,7 +97,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     seeds = range(options.first, options.first + options.seeds)
     if options.seed is not None:
         seeds, options.jobs = range(options.seed, options.seed + 1), 1
-    logging.disable()  # what services complain of is what the worlds do to them
+    logging.disable()  # The services would only log the injected faults.
     began, steps, failed = time.monotonic(), 0, 0
     for outcome in _outcomes(seeds, options.scenario, options.jobs):
         steps += outcome.steps

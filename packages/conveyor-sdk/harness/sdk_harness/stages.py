@@ -1,4 +1,4 @@
-"""A stage as a sidecar sees it: two instances, which take calls as they come over the wire."""
+"""A stage as a sidecar sees it: two instances that accept wire-format calls."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ PIPELINE = "default/simulated"
 
 @dataclass(eq=False)
 class Delivery:
-    """One time that a record is read; it has ended when nothing of it is open."""
+    """One read of a record. It is acknowledged when none of its outputs is in flight."""
 
     source: Source
     open: int = 1
@@ -30,7 +30,7 @@ class Delivery:
 
 
 class Parcel(NamedTuple):
-    """A record of a delivery on its way to a stage; `path` tells outputs of one record apart."""
+    """A record in flight to a stage. `path` distinguishes the outputs of one record."""
 
     delivery: Delivery
     path: int
@@ -85,16 +85,16 @@ def _lineages(places: Iterable[tuple[str, int, int]]) -> bytes:
 
 
 class Instance:
-    """A service that is started again whenever it has died.
+    """A service that is restarted after every crash.
 
     Args:
-        path: Of the SQLite file.
+        path: The path of the SQLite file.
         begin: Returns a new process.
         declare: Returns the service of a process.
-        kind: Of its requests.
+        kind: The type of its requests.
 
     Attributes:
-        is_busy: Whether it stands still in a call.
+        is_busy: Whether it is suspended in a call.
     """
 
     def __init__(
@@ -114,11 +114,11 @@ class Instance:
         self._service = self._declare(self._database, self._process)
 
     def answer(self, request: bytes) -> bytes | None:
-        """Return the answer to a call; None: the process has died."""
+        """Return the response to a call, or None if the process died."""
         return self._live(lambda: run_unwaiting(self._service.answer(self._kind.parse(request))))
 
     def flush(self) -> None:
-        """Do what a process does when it is calm."""
+        """Flush as an idle process would."""
         self._live(self._database.flush)
 
     def kill(self) -> None:

@@ -1,4 +1,4 @@
-"""A target that commits in two phases, and does all that its contract allows, however awkward."""
+"""A two-phase destination that behaves as badly as its contract allows."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from sdk_harness.processes import Process
 
 @dataclass
 class Warehouse:
-    """What outlives the processes.
+    """The destination's data, which survives process crashes.
 
     Attributes:
-        staged: Rows that are prepared, by token.
-        shown: Those that are committed.
-        late: Prepared by callers that were told of a time-out; they are staged some time.
+        staged: The prepared rows by token.
+        shown: The committed rows.
+        late: Rows whose prepare timed out and that will be staged later.
     """
 
     staged: dict[str, Sequence[str]] = field(default_factory=dict)
@@ -23,20 +23,20 @@ class Warehouse:
     late: dict[str, Sequence[str]] = field(default_factory=dict)
 
     def catch_up(self) -> None:
-        """Stage what is late."""
+        """Stage the late rows."""
         self.staged.update(self.late)
         self.late.clear()
 
 
 class Target:
-    """How one process reaches a warehouse; see `TwoPhaseTarget`."""
+    """One process's connection to a warehouse. See `TwoPhaseTarget`."""
 
     def __init__(self, warehouse: Warehouse, process: Process) -> None:
         self._warehouse = warehouse
         self._process = process
 
     def prepare(self, token: str, rows: Sequence[str]) -> None:
-        """Stage rows, perhaps long after the caller has given up."""
+        """Stage rows, possibly long after the caller has timed out."""
         self._process.step()
         if self._process.happens("the target times out"):
             self._warehouse.late[token] = list(rows)
@@ -44,7 +44,7 @@ class Target:
         self._do(lambda: self._warehouse.staged.update({token: list(rows)}))
 
     def commit(self, token: str) -> None:
-        """Show the rows of a token, if it has them."""
+        """Make the rows of a token visible, if they are staged."""
         warehouse = self._warehouse
 
         def show() -> None:
@@ -54,18 +54,18 @@ class Target:
         self._do(show)
 
     def abort(self, token: str) -> None:
-        """Forget them."""
+        """Discard the rows of a token."""
         self._do(lambda: self._warehouse.staged.pop(token, None))
 
     def prepared(self) -> list[str]:
-        """Return tokens; the list may be an old one, which lacks some and has some that ended."""
+        """Return the prepared tokens, possibly from a stale listing."""
         self._do(lambda: None)
         if self._process.happens("the target lies"):
             return [*list(self._warehouse.staged)[:-1], *list(self._warehouse.shown)[-1:]]
         return list(self._warehouse.staged)
 
     def _do(self, work: Callable[[], object]) -> None:
-        """Do it; a time-out does not tell whether it was done."""
+        """Perform an operation that may time out before or after it takes effect."""
         for part in (work, lambda: None):
             self._process.step()
             if self._process.happens("the target times out"):
@@ -74,10 +74,10 @@ class Target:
 
 
 class ForgetfulTarget(Target):
-    """One that says that it commits where it does not, gives rows up, and tells when asked."""
+    """A destination that may report a commit but discard the rows."""
 
     def commit(self, token: str) -> None:
-        """Perhaps."""
+        """Commit, or only pretend to."""
         self._process.step()
         if not self._process.happens("the target lies"):
             super().commit(token)
@@ -85,6 +85,6 @@ class ForgetfulTarget(Target):
             self._warehouse.staged.pop(token, None)
 
     def committed(self, token: str) -> bool:
-        """Whether its rows can be seen."""
+        """Return whether the rows of a token are visible."""
         self._do(lambda: None)
         return token in self._warehouse.shown

@@ -1,11 +1,11 @@
-"""One world: a source of two partitions, a transform with a state, a sink, and what befalls them.
+"""One world: a source with two partitions, a stateful transform, a sink, and faults.
 
-It plays the sidecars, as badly as they may behave: records come again from the committed position,
-in other calls and another order, twice in one call, to either instance; answers are lost; calls
-arrive long after their sender has gone; one instance goes on while the other stands still at a
-step. Records are dead-lettered at either stage, and redriven before, during or after a replay. Then
-the storm ends, and everything has to come to its end. One world in four has the sidecars of release
-0.2.0, which send no commit marks.
+The world acts as worst-case sidecars. Records are redelivered from the committed position to either
+instance, regrouped, reordered or duplicated within a call. Responses are lost, calls arrive long
+after their sender has gone, and one instance runs while the other is suspended. Records are
+dead-lettered at either stage and redriven before, during or after a replay. After the fault phase,
+every record must be acknowledged. One world in four uses the sidecars of release 0.2.0, which send
+no commit marks.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ FAULTS = {
     "a process is calm": 0.05,
     "a process dies between calls": 0.03,
 }
-"""With the chance of each, whenever it can happen. A world has about three in four of them."""
+"""The faults and their probability per opportunity. A world enables about three in four."""
 STORM_TURNS = 120
 _CALM_TURNS_MAX = 2_000
 _PARTITIONS = ("a", "b")
@@ -82,17 +82,17 @@ _MIDNIGHT_S = 1_700_006_400
 
 
 class World:
-    """See the module.
+    """One simulation run.
 
     Args:
-        seed: Draws everything.
-        folder: An empty one.
-        death: Nothing goes wrong but that a process dies at this step, counted from 1, and records
-            are read again then; 0: not even that. None: a storm.
+        seed: Determines all random choices.
+        folder: An empty directory.
+        death: The 1-based step of a single crash, after which records are reread. 0 means no fault,
+            and None means random faults.
 
     Attributes:
-        steps: Of all processes so far.
-        faults: How often each has happened.
+        steps: The number of steps of all processes so far.
+        faults: The number of occurrences of each fault.
     """
 
     def __init__(self, seed: int, folder: Path, death: int | None = None) -> None:
@@ -127,10 +127,10 @@ class World:
         }
 
     def run(self) -> None:
-        """Play it to its end.
+        """Run the world to completion.
 
         Raises:
-            Violated: A law does not hold.
+            Violated: An invariant was violated.
         """
         try:
             for _ in range(STORM_TURNS if self._is_stormy else 0):
@@ -179,7 +179,7 @@ class World:
             try:
                 for _ in range(self._chance.randint(1, 4)):
                     self._turn()
-            except Violated as violated:  # the service would take it for a failure of its own
+            except Violated as violated:  # The service would treat it as its own failure.
                 self._violated = violated
         if self.steps == self._death:
             self._read_again()
@@ -244,7 +244,7 @@ class World:
         self._waiting["count"] += [self._parcel(partition, offset) for offset in offsets]
 
     def _read_again(self) -> None:
-        """Another reader begins at the committed position."""
+        """Restart reading at the committed position."""
         self._next = dict(self._committed)
         if not self._happens("and their former sender lives"):
             for parcels in self._waiting.values():
@@ -302,7 +302,7 @@ class World:
                 self._ended.add(delivery.source)
 
     def _made(self, parcels: Sequence[Parcel], answer: bytes) -> dict[int, list[bytes]]:
-        """Return the outputs of the records that need not come again, by place."""
+        """Return the outputs of the records that need no retry, by index."""
         response = transform_pb2.TransformResponse.FromString(answer)
         made: dict[int, list[bytes]] = {place: [] for place in range(len(parcels))}
         parents = response.parents or range(len(response.records))
@@ -327,7 +327,7 @@ class World:
         return {place: [] for place in done}
 
     def _judge(self) -> None:
-        """Send all once more with the last marks; then only a few notes may be left."""
+        """Resend everything with the final marks, and check that little state remains."""
         self._warehouse.catch_up()
         marks = self._marks(dict.fromkeys(_PARTITIONS, self._length))
         for stage in _STAGES:

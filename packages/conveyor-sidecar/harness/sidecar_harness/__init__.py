@@ -1,1 +1,1 @@
-"""A seeded world around the delivery engine: fake network, services and routers, and its laws."""
+"""A seeded simulation of the delivery engine with a fake network, services and routers."""

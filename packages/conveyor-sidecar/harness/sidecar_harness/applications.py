@@ -1,7 +1,7 @@
-"""Simulated applications that push: each keeps its records until it is told that they have ended.
+"""Simulated applications that push records and retain them until they are acknowledged.
 
-They are what positions are to a source that is read. What a sidecar returns, or had when it died,
-is pushed again, to any sidecar that takes it.
+They play the role that positions play for a pull source. A batch that a sidecar returns, or held
+when it died, is pushed again to any sidecar that accepts it.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class Applications:
 
     Args:
         world: The clock.
-        ledger: Told what the applications believe to have ended.
+        ledger: Receives the acknowledgements that the applications see.
     """
 
     def __init__(self, world: World, ledger: Ledger) -> None:
@@ -38,13 +38,13 @@ class Applications:
         self._idle: list[PushedStream] = []
 
     def open_source(self, opened: OpenSource, report: Report, faulty: bool) -> SourceStream:
-        """The way of all applications into a source instance."""
+        """Open the stream from all applications to a source instance."""
         stream = PushedStream(self._world, self._ledger, opened, report, faulty)
         stream.applications = self
         return stream
 
     def give(self, report: Report) -> tuple[int, list[str]] | None:
-        """Some records of one application with the number of their batch, if any wait."""
+        """Return a numbered batch from one application, if records are waiting."""
         names = [name for name, waiting in self._waiting.items() if waiting]
         if not names:
             return None
@@ -67,7 +67,7 @@ class Applications:
                 self._ledger.told(name, dead_lettered=place in effect.dead_lettered)
 
     def returned(self, number: int) -> None:
-        """A sidecar does not have a batch, or not any more."""
+        """Requeue a batch that a sidecar has returned."""
         _, (partition, indexes) = self._given.pop(number)
         self._waiting[partition] = sorted([*self._waiting[partition], *indexes])
         idle, self._idle = self._idle, []
@@ -75,7 +75,7 @@ class Applications:
             stream.wake()
 
     def lost(self, report: Report) -> None:
-        """A sidecar died: nobody will say what became of what it had."""
+        """Requeue the batches of a sidecar that died."""
         for number in [n for n, (holder, _) in self._given.items() if holder is report]:
             self.returned(number)
 
@@ -85,16 +85,16 @@ class Applications:
 
 
 class PushedStream(SourceStream):
-    """What applications push into one source instance.
+    """The stream of pushed records into one source instance.
 
     Attributes:
-        applications: Who pushes.
+        applications: The applications that push.
     """
 
     applications: Applications
 
     def open_partition(self, effect: OpenPartition) -> None:
-        """Push into the partition; there is no position to begin at."""
+        """Start pushing into the partition, which has no position."""
         self._next[effect.partition] = 0
         self.wake()
 
@@ -105,7 +105,7 @@ class PushedStream(SourceStream):
             return
         number, names = given
         for name in names:
-            if is_large(name):  # refused at the door: whoever pushed it knows
+            if is_large(name):  # Rejected on receipt, so the application knows.
                 self._ledger.buried("reader", name)
         names = [name for name in names if not is_large(name)]
         if not names:

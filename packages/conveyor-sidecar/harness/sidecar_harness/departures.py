@@ -1,10 +1,10 @@
-"""Orderly stops, as sidecars and routers do them: what was begun ends first.
+"""Graceful shutdowns, in which work in flight is drained first.
 
-No fault at all: where nothing else happens, no sink may get a record twice. Services stop and come
-back, sidecars are restarted one after the other, stages grow and shrink.
+Services stop and return, sidecars restart one at a time, and stages scale up and down. These are
+not faults, so without other events no sink may see a duplicate.
 
-What an instance says last on a link is with its producers before a table is that takes it away:
-that comes by way of a heartbeat and the routers.
+An instance's last messages reach its producers before the routing table that removes it, because
+that table needs a heartbeat and a round through the routers.
 """
 
 from __future__ import annotations
@@ -19,21 +19,21 @@ from sidecar_harness.world import World
 
 _LOOK_MS = 5
 _TABLE_MS = 100
-"""After it every sidecar has a new table."""
+"""The time after which every sidecar has a new table."""
 
 
 class Departures:
-    """The orderly stops of one world.
+    """The graceful shutdowns of one world.
 
     Args:
         world: The clock.
-        router: Takes instances away when they may go.
-        sidecars: End what they have begun.
-        publish: Tells every sidecar of a new table.
-        latency_ms: Of the network, at most.
+        router: Removes drained instances.
+        sidecars: The sidecars to drain.
+        publish: Sends a new table to every sidecar.
+        latency_ms: The maximum network latency.
 
     Attributes:
-        away: The sidecar that leaves, or whose service does; it gets no work.
+        away: The sidecar that is leaving, or whose service is. It gets no work.
     """
 
     def __init__(
@@ -52,7 +52,7 @@ class Departures:
         self.away = ""
 
     def stop_service(self) -> None:
-        """Let a service end what it has, go, and come back."""
+        """Drain, stop and restart a service."""
         sidecar = self._next_one()
         if sidecar is None:
             return
@@ -76,7 +76,7 @@ class Departures:
         self._world.after(_LOOK_MS, look)
 
     def restart(self) -> None:
-        """Let a sidecar end what it has begun, and leave; it comes back as another process."""
+        """Drain a sidecar and restart it as a new process."""
         sidecar = self._next_one()
         if sidecar is None:
             return
@@ -94,7 +94,7 @@ class Departures:
         report(Drain())
 
     def resize(self) -> None:
-        """Let a stage have another instance, or have one go."""
+        """Add an instance to a stage, or remove one."""
         router, chance = self._router, self._world.chance
         stage = chance.choice(router.stages)
         stay = router.staying(stage)
@@ -105,7 +105,7 @@ class Departures:
             self._publish()
 
     def _next_one(self) -> SimSidecar | None:
-        """The sidecar whose turn it is; None while another one is away."""
+        """Return the next sidecar, or None while another one is down."""
         others = self._others()
         if self.away or not others:
             return None
@@ -127,7 +127,7 @@ class Departures:
             self._ask(key)
 
     def _ask(self, key: tuple[str, int]) -> None:
-        """Take a heartbeat now and then, until the instance has ended what it had begun."""
+        """Poll heartbeats until the instance is drained."""
         revision = self._router.leaving.get(key)
         if revision is None:
             return

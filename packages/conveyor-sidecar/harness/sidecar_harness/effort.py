@@ -1,6 +1,6 @@
-"""Work, counted in steps of the interpreter: the same on every machine, however busy it is.
+"""Measures work in interpreter steps, independently of the machine and its load.
 
-Tests of growth compare the steps for few of something with those for many.
+Scaling tests compare the step counts of small and large inputs.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What goes wrong in a simulated world, and when; all of it heals at the end of the storm."""
+"""Schedules the faults of a world. All of them heal when the fault phase ends."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ from sidecar_harness.sidecar import SimSidecar
 from sidecar_harness.world import World
 
 _NOTICE_MS = 250
-"""After it a sidecar has found that its services are gone, and has told the routers."""
+"""The time until a sidecar detects and reports that its services are down."""
 LEASE_MS = 300
-"""After it the simulated routers give the work of a silent sidecar to others."""
+"""The time until the routers reassign the work of an unresponsive sidecar."""
 
 
 class Faults:
@@ -33,10 +33,10 @@ class Faults:
 
     Args:
         world: The clock.
-        ledger: Told when something fails.
-        network: Its links are cut.
-        router: Moves what dead sidecars ran.
-        sidecars: Die, drain, are not told.
+        ledger: Is notified of each fault.
+        network: The network whose links are cut.
+        router: Reassigns the work of dead sidecars.
+        sidecars: The sidecars that crash, drain or miss updates.
     """
 
     def __init__(
@@ -74,7 +74,7 @@ class Faults:
         }
 
     def plan(self) -> None:
-        """Let faults happen until the end of the storm, and then heal everything."""
+        """Schedule faults until the end of the fault phase (the "storm"), then heal them."""
         scenario = self._ledger.scenario
         calm = scenario.faults <= CALM
         for kind in sorted(scenario.faults):
@@ -87,19 +87,19 @@ class Faults:
         self._world.after(scenario.storm_ms, self._heal)
 
     def mind(self, sidecar: SimSidecar) -> None:
-        """See to what a sidecar and its services need from others."""
+        """Connect a sidecar and its services to the fault handlers."""
         sidecar.on_death = self.after_death
         sidecar.on_news = self.publish
         sidecar.host.on_killed = lambda: self._killed(sidecar)
 
     def publish(self) -> None:
-        """Tell every sidecar of a new table, each in its own time."""
+        """Send a new table to every sidecar, each with its own delay."""
         for name in sorted(self._sidecars):
             wait = self._world.chance.choice((0, 5, 60))
             self._world.after(wait, self._sidecars[name].learn)
 
     def watch(self) -> None:
-        """Register sidecars that came back: another process gets its work under newer terms."""
+        """Register restarted sidecars, which get their work under newer terms."""
         live = [name for name in sorted(self._sidecars) if self._sidecars[name].alive]
         for name in live:
             sidecar = self._sidecars[name]
@@ -112,7 +112,7 @@ class Faults:
         self._world.after(20, self.watch)
 
     def ended(self, name: str) -> None:
-        """The lease of a sidecar has ended, if it is still away."""
+        """Expire a sidecar's lease if it is still down."""
         sidecar = self._sidecars[name]
         if sidecar.alive or not self._router.up:
             return
@@ -121,7 +121,7 @@ class Faults:
         self.publish()
 
     def restart(self, name: str) -> None:
-        """A dead sidecar comes back."""
+        """Restart a dead sidecar."""
         sidecar = self._sidecars[name]
         if not sidecar.alive:
             sidecar.host.up = True
@@ -129,7 +129,7 @@ class Faults:
             self._world.say(f"{name} starts")
 
     def after_death(self, name: str) -> None:
-        """See to it that its lease ends and that it comes back."""
+        """Schedule a dead sidecar's lease expiry and restart."""
         self._world.after(LEASE_MS, lambda: self.ended(name))
         back = self._world.chance.choice((10, 200, 1_000))
         self._world.after(back, lambda: self.restart(name))
@@ -153,7 +153,7 @@ class Faults:
         self._services_die(self._someone())
 
     def _killed(self, sidecar: SimSidecar) -> None:
-        """A record killed the services; the routers hear of it, and give their stages out anew."""
+        """Report that a record crashed the services, so that the routers reassign them."""
         self._services_die(sidecar)
 
         def noticed() -> None:
@@ -165,7 +165,7 @@ class Faults:
         self._world.after(_NOTICE_MS, noticed)
 
     def _services_die(self, sidecar: SimSidecar) -> None:
-        """By themselves, or of a record; they come back."""
+        """Crash the services and schedule their restart."""
         if not sidecar.host.up:
             return
         sidecar.host.die()
@@ -200,7 +200,7 @@ class Faults:
             self.publish()
 
     def _zombie(self) -> None:
-        """A sidecar lives on, cut off from the routers, which give its work to others."""
+        """Partition a running sidecar from the routers, which reassign its work."""
         sidecar = self._sidecars[self._world.chance.choice(self._router.runs("reader"))]
         if not sidecar.alive or sidecar.isolated:
             return

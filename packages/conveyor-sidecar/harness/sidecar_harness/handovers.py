@@ -1,8 +1,8 @@
-"""Partitions that move between readers that live, as the routers do it: revoke, wait, grant.
+"""Moves partitions between live readers as the routers do: revoke, wait, grant.
 
-No fault at all: where nothing else happens, no sink may get a record twice. Readers come and go,
-too; one that goes keeps its place until it has given everything back. What shall be given back may
-be left to its owner after all, at any moment.
+This is not a fault, so without other events no sink may see a duplicate. Readers also join and
+leave; a leaving reader stays until it has released all partitions. A revocation may be cancelled at
+any time.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ class HandOvers:
 
     Args:
         world: The clock.
-        router: Revokes and grants.
-        sidecars: Say what they have released.
-        publish: Tells every sidecar of a new table.
+        router: Revokes and grants partitions.
+        sidecars: Report the partitions that they have released.
+        publish: Sends a new table to every sidecar.
     """
 
     def __init__(
@@ -40,7 +40,7 @@ class HandOvers:
         self._publish = publish
 
     def begin(self) -> None:
-        """Move one partition, or let a reader come or go."""
+        """Move one partition, or add or remove a reader."""
         router, chance = self._router, self._world.chance
         if not router.up:
             return
@@ -61,7 +61,7 @@ class HandOvers:
             self._publish()
 
     def _ask(self, partition: str, revision: int) -> None:
-        """Take the owner's heartbeat, and look at it when it has arrived."""
+        """Send the owner's heartbeat and process it on arrival."""
         if self._router.revoked.get(partition) != revision:
             return
         owner = self._sidecars[self._router.owner_of(partition)]

@@ -1,4 +1,4 @@
-"""One engine on a bench: tables from a line of stages, events in, effects by kind out."""
+"""A test bench for one engine: it builds tables, feeds events and collects effects."""
 
 from __future__ import annotations
 
@@ -66,23 +66,23 @@ class Harness:
         self.effects: list[Effect] = []
 
     def do(self, event: Event, after_ms: int = 0) -> list[Effect]:
-        """Let an event happen some time from now; its effects are kept in `effects`, too."""
+        """Feed an event after a delay. Its effects are also kept in `effects`."""
         self.now_ms += after_ms
         self.effects = self.engine.handle(event, self.now_ms)
         return self.effects
 
     def got(self, kind: type[_Kind]) -> list[_Kind]:
-        """The last effects of one kind."""
+        """Return the last effects of one type."""
         return [effect for effect in self.effects if isinstance(effect, kind)]
 
     def one(self, kind: type[_Kind]) -> _Kind:
-        """The only one of the last effects of a kind."""
+        """Return the only effect of a type among the last effects."""
         found = self.got(kind)
         assert len(found) == 1, f"one {kind.__name__} expected among {self.effects}"
         return found[0]
 
     def said(self, link: str | None = None) -> LaneMessage:
-        """All that the last effects say on a link, or on any, in one bundle."""
+        """Merge the messages that the last effects sent on one link or on all links."""
         together = LaneMessage()
         for effect in self.got(SendLaneMessage):
             if link is None or effect.link == link:
@@ -108,7 +108,7 @@ class Harness:
         return together
 
     def services_up(self, *stages: str, concurrency: int = 1) -> None:
-        """The services of these stages answer."""
+        """Report the services of these stages as available."""
         for stage in stages:
             self.do(ServiceUp(f"{self.me}/{stage}", concurrency))
 
@@ -124,17 +124,17 @@ class Harness:
         edge: Mapping[str, Any] | None = None,
         **stage_options: Any,
     ) -> list[Effect]:
-        """Give the engine a table.
+        """Give the engine a routing table.
 
         Args:
-            line: Stages and arrows, "src>t>k"; several lines separated by commas.
-            runs: The sidecar of each instance, "t" or "t.1" for further ones.
-            revision: Of the table.
-            version: Of the pipeline.
-            terms: Of the instances, default 1.
-            partitions: What this sidecar reads.
-            edge: Options of every edge.
-            stage_options: For every stage.
+            line: Stages and arrows, such as "src>t>k". Separate several chains with commas.
+            runs: The sidecar of each instance, named "t", "t.1" and so on.
+            revision: The table's revision.
+            version: The pipeline's version.
+            terms: The terms of the instances, 1 by default.
+            partitions: The partitions that this sidecar reads.
+            edge: The options of every edge.
+            stage_options: The options of every stage.
         """
         policy = stage_options.pop("retry", RetryPolicy(attempts=3, backoff_ms=10, jitter=0))
         lines = [part.split(">") for part in line.split(",")]
@@ -176,7 +176,7 @@ class Harness:
         records: int = 10**9,
         size: int = 10**9,
     ) -> None:
-        """Answer the last hello on a link: all its lanes are open."""
+        """Respond to the last hello on a link by opening all its lanes."""
         hello = self.said(link).hello
         assert hello is not None
         lanes = [
@@ -191,7 +191,7 @@ class Harness:
         self.hear(link, LaneMessage(hello_ack=HelloAck("peer", boot, lanes)))
 
     def hear(self, link: str, message: LaneMessage, after_ms: int = 0) -> list[Effect]:
-        """A peer says something."""
+        """Deliver a message from a peer."""
         return self.do(LaneMessageReceived(link, message), after_ms)
 
     def hello(
@@ -206,7 +206,7 @@ class Harness:
         version: int = 1,
         producer: int = 0,
     ) -> LaneAccept:
-        """A producer opens a lane to this sidecar; return the answer."""
+        """Open a lane to this sidecar as a producer, and return the response."""
         of, to = edge.split(">")
         opening = LaneOpen(
             lane,
@@ -224,7 +224,7 @@ class Harness:
         return answer.lanes[0]
 
     def frame(self, sequence: int, *names: str, link: str = "in", **fields: Any) -> list[Effect]:
-        """A frame comes on lane 1 of a link."""
+        """Deliver a frame on lane 1 of a link."""
         made = replace(frame_of(*names, **fields), lane=1, sequence=sequence, producer_term=1)
         return self.hear(link, LaneMessage(data=[made]))
 
@@ -244,7 +244,7 @@ class Harness:
         return self.do(event)
 
     def open_source(self) -> OpenSource:
-        """Take note of the source stream that was just opened."""
+        """Record the source stream that was just opened."""
         opened = self.one(OpenSource)
         self.source, self.stream = opened.source, opened.stream
         return opened
@@ -284,6 +284,6 @@ def frame_of(
 
 
 def outputs_of(*pairs: tuple[str, int]) -> Outputs:
-    """A transform's outputs: each a name and the place of its parent."""
+    """Build a transform's outputs from pairs of a name and a parent index."""
     body, lengths = records_of(*[name for name, _ in pairs])
     return Outputs(body, lengths, [parent for _, parent in pairs])

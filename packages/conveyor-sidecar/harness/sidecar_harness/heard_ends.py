@@ -1,15 +1,14 @@
-"""What a reader has heard ended it never sends again, whoever dies around it.
+"""Checks that a reader never resends a record whose acknowledgement it has received.
 
-The ledger allows a record to come twice if it was open when something failed. This law is closer:
-when a consumer dies, only those of its records come again whose end its producer had not heard of.
-It is held where records begin, at the lanes of sources: a record that a transform has made may end,
-and be made again because another one of the same parent has not. Where links lose frames in silence
-it is not held: nothing that was said of a lane counts once its accounts disagree.
+The ledger allows a duplicate of any record that was in flight during a fault. This invariant is
+stricter: when a consumer dies, only its unacknowledged records are redelivered. It is checked on
+source lanes only, because an acknowledged transform output may be produced again if a sibling is
+unacknowledged. It is not checked on lossy links, where mismatched counts invalidate a lane's
+acknowledgements.
 
-A partition that is assigned anew, perhaps to the same reader, is read again from what was
-committed. Nobody waits any more for what is under way of it, but a lane that is resumed still
-delivers that before the records of the new term. So a record may end once for each term under which
-it was read.
+A reassigned partition, even on the same reader, is reread from its committed position. Its records
+in flight are abandoned, but a resumed lane still delivers them before those of the new term. A
+record may therefore be acknowledged once per term in which it was read.
 """
 
 from __future__ import annotations
@@ -24,14 +23,14 @@ from sidecar_harness.ledger import Broken
 from sidecar_harness.records import decode, names_of
 
 _NOTHING = ""
-"""In the place of a record of which no more is heard: it has ended, or was given back."""
+"""The placeholder for a record that was acknowledged or returned."""
 
 
 class HeardEnds:
-    """What one life of a sidecar has sent from its sources, and what it has heard of it.
+    """Tracks the source records that one sidecar process sent and their outcomes.
 
     Args:
-        name: Of the sidecar.
+        name: The sidecar's name.
     """
 
     def __init__(self, name: str) -> None:
@@ -43,18 +42,18 @@ class HeardEnds:
         self._read: defaultdict[str, set[int]] = defaultdict(set)
 
     def learns(self, event: TableChanged) -> None:
-        """Partitions are read under these terms from now on."""
+        """Record the current terms of the partitions."""
         for pipeline in event.table.pipelines.values():
             self._terms.update({one.partition: one.term for one in pipeline.partitions})
 
     def reads(self, event: SourceBatchRead) -> None:
-        """Records come from a source."""
+        """Record a batch from a source."""
         term = self._terms.get(event.partition, 0)
         for name in decode(event.body, event.lengths):
             self._read[name].add(term)
 
     def hears(self, message: LaneMessage) -> None:
-        """A consumer says what has ended, and what it gives back."""
+        """Record a consumer's acknowledgements and returned records."""
         for nack in message.nacks:
             _take(self._open[nack.lane].get(nack.sequence, []), nack.places)
         answers = message.hello_ack.lanes if message.hello_ack else []
@@ -63,9 +62,10 @@ class HeardEnds:
                 self._end(done)
 
     def says(self, message: LaneMessage) -> None:
-        """A bundle leaves."""
+        """Check an outgoing bundle."""
         for end in message.ends:
-            self._edges.pop(end.lane, None)  # What was on it goes elsewhere: later words are late.
+            # Its records are rerouted, so later messages are stale.
+            self._edges.pop(end.lane, None)
         for opening in message.hello.lanes if message.hello else ():
             if opening.producer.stage == "reader":
                 self._edges[opening.lane] = opening.edge
@@ -76,7 +76,7 @@ class HeardEnds:
     def _send(self, frame: Frame) -> None:
         names = self._open[frame.lane][frame.sequence] = names_of(frame)
         if frame.key_hashes_column:
-            return  # What came after a record of its turn that is sent again comes after it again.
+            return  # The successors of a resent record in its ordering group are resent after it.
         edge = self._edges[frame.lane]
         for name in names:
             if self._ended[edge][name] >= len(self._read[name]):
@@ -94,7 +94,7 @@ class HeardEnds:
 
 
 def _take(names: list[str], places: Iterable[int]) -> list[str]:
-    """Return the records at these places of a frame, and leave nothing there."""
+    """Remove and return the records at these indexes of a frame."""
     taken = []
     for place in places:
         if place < len(names):

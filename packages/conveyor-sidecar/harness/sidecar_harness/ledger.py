@@ -1,8 +1,7 @@
-"""The laws: what was written, stored and committed, held against what must be.
+"""The ledger, which checks writes, dead letters and commits against the invariants.
 
-The ledger lives outside of everything that is simulated. It knows from the names alone where each
-record must end, is told of every write, dead letter and commit as it happens, and raises `Broken`
-at the first one that breaks a law.
+The ledger is outside the simulated system. It derives each record's expected destinations from its
+name, observes every write, dead letter and commit, and raises `Broken` at the first violation.
 """
 
 from __future__ import annotations
@@ -30,46 +29,44 @@ _SPOTLESS = frozenset(
     {"cut", "repeat", "letter-failure", "router-outage", "source-failure", HAND_OVER}
 )
 _CONTESTED = frozenset({"reassign", "zombie", "drain", "scale", SEEK})
-"""With these a partition has two owners for a while: what both read may be written by both."""
+"""Faults that briefly give a partition two owners, both of which may write its records."""
 
 _BREAKDOWNS = frozenset({"flaky", "service-crash", "crash"})
-"""With these a service may fail a record that it does not mind."""
+"""Faults that can make a service fail a valid record."""
 
 
-class Broken(Exception):  # noqa: N818 - it says what the law is
-    """A law was broken; the text says which, and by what."""
+class Broken(Exception):  # noqa: N818 - reads as "a law is broken"
+    """An invariant was violated. The message says which and how."""
 
 
 class Ledger:
-    """What the outside world holds.
+    """The externally visible state of a world.
 
-    Laws:
-        * a committed position is never ahead of what has ended, nor what an application is told;
-        * at the end every record was written or dead-lettered where it must be, or filtered;
-        * one lineage is one record's, whatever happened: an idempotent sink drops none; and with
-          stable offsets one record has one lineage: it doubles none;
-        * what an operator has read once more is written once more, under one more lineage;
-        * a transactional sink has one row for each lineage, whatever happened, unless its record
-          had ended otherwise;
-        * with commit marks that is one row for each reading, through any replays and redrives;
-        * a record that no service minds is a dead letter only where services break down, or where
-          an edge makes one of what waits for too long;
-        * a letter is removed after a redrive only when its record has ended elsewhere;
-        * a record is found to be poison only if it kills its service, or the service died twice by
-          itself, which may have been over the same record;
-        * where nothing fails, no record is written twice, whoever reads and writes; partitions may
-          move, services and sidecars stop in an orderly way, stages grow and shrink;
-        * a record is written twice only if it was not committed when something failed, and never
-          by a sink whose only instance lives on and answers while links and sources fail;
-        * where every edge on the way keeps an order, no record is written for the first time after
-          a later one of its turn, unless a partition has had two owners: then the later one comes
-          again, and has the last word;
-        * one broken instance behind ordered edges causes no dead letter and no duplicate, and a
-          healthy one is never ejected, whatever poison records it gets;
-        * an application is told "written" only of what every sink on its way has written, and
-          "dead-lettered" only of what has led to a dead letter;
-        * no watermark passes a record that has not ended, whoever reads it by now, unless it is
-          late, or nobody waited for its partition because it was idle.
+    Invariants:
+
+    * Neither a committed position nor an acknowledgement to an application is ahead of the
+    acknowledged records.
+    * At the end, every record was written, dead-lettered or filtered as expected.
+    * A record ID belongs to one record, so an idempotent sink drops nothing. With stable offsets a
+    record has one ID, so the sink duplicates nothing.
+    * A record that is reread after a seek is written again under a new ID.
+    * A transactional sink has one row per record ID, unless the record had another outcome. With
+    commit marks it has one row per read, across replays and redrives.
+    * A valid record is dead-lettered only if services fail or an edge times it out.
+    * A redriven dead letter is removed only after its record has another outcome.
+    * A record is declared poison only if it crashes its service, or if the service crashed twice
+    spontaneously, possibly on that record.
+    * Without faults there are no duplicates, even across partition moves, graceful shutdowns and
+    scaling.
+    * A record is duplicated only if it was uncommitted during a fault. A sink whose only instance
+    stays healthy sees no duplicates from link and source failures.
+    * Along ordered edges, a record's first write precedes those of its successors. If a partition
+    had two owners, the successor is instead redelivered and written last.
+    * One broken instance downstream of ordered edges causes no dead letter or duplicate, and poison
+    records never get a healthy instance ejected.
+    * An application is told "written" only if every sink on the record's path wrote it, and
+    "dead-lettered" only if the record led to a dead letter.
+    * No watermark passes an unacknowledged record, unless it is late or its partition was idle.
     """
 
     def __init__(self, scenario: Scenario) -> None:
@@ -102,7 +99,7 @@ class Ledger:
         return [f"p{number}" for number in range(self.scenario.partitions)]
 
     def fault(self) -> None:
-        """Something fails: what is read and not committed may be written twice from now on."""
+        """Record a fault, after which uncommitted records may be duplicated."""
         for partition in self.partitions:
             window = (self.committed[partition], self.read[partition])
             windows = self._windows[partition]
@@ -110,12 +107,12 @@ class Ledger:
                 windows.append(window)
 
     def service_died(self) -> None:
-        """A service died, by itself or of a record."""
+        """Record a service crash, whether spontaneous or caused by a record."""
         self._deaths += 1
         self.fault()
 
     def sought(self, partition: str, index: int) -> None:
-        """An operator has a partition read once more, from this record on."""
+        """Record that an operator rewound a partition to this record."""
         self.fault()
         self._windows[partition].append((index, self.read[partition]))
         self._readings[partition] += 1
@@ -153,7 +150,7 @@ class Ledger:
             raise Broken(f"{stage}: {name} came under {len(lineages)} lineages: too many")
 
     def redriven(self, stage: str, name: str) -> None:
-        """A redriven record has ended, it is said: its letter is removed."""
+        """Check a redriven record whose dead letter is being removed."""
         self._removed[stage, name] += 1
 
     def buried(self, stage: str, name: str, is_poison: bool = False) -> None:
@@ -171,7 +168,7 @@ class Ledger:
             raise Broken(f"{stage}: {name} is innocent, and was convicted of killing the service")
 
     def commit(self, partition: str, end: int, finished: bool) -> None:
-        """A position was recorded: everything before it must have ended."""
+        """Check that all records before a committed position are acknowledged."""
         for index in range(self.committed[partition], end):
             self._check_ended(partition, index, "a position is committed ahead of the sinks")
         self.committed[partition] = max(self.committed[partition], end)
@@ -181,7 +178,7 @@ class Ledger:
             self.finished[partition] = True
 
     def acknowledged(self, partition: str, indexes: list[int]) -> None:
-        """An application was told that records have ended, and has forgotten them."""
+        """Check records that an application has discarded as acknowledged."""
         for index in indexes:
             self._check_ended(partition, index, "an application was told too early")
         known = self._acknowledged[partition]
@@ -207,7 +204,7 @@ class Ledger:
             raise Broken(f"instance {instance} of {stage} is healthy, and was ejected")
 
     def passes(self, stage: str, watermark_us: int) -> None:
-        """A stage has come so far in event time, it says."""
+        """Check a watermark that a stage reports."""
         plan = self.scenario
         left_out = plan.idle_ms < plan.storm_ms
         if watermark_us <= self.watermark_us or plan.pushed or left_out:
@@ -243,14 +240,14 @@ class Ledger:
                 raise Broken(f"{stage} has {name}, which it should never have got")
 
     def _check_rows(self, stage: str, name: str, due: int) -> None:
-        """Hold a transactional sink's rows of a record against those that are due."""
+        """Compare a transactional sink's rows for a record with the expected ones."""
         rows = self.tables.rows[stage, name]
         given_up = {Slow.DROP, Slow.DEAD_LETTER} & set(self.scenario.slow.values())
         if rows > due or (rows < due and not (given_up or self.dead)):
             raise Broken(f"{stage} has {rows} rows of {name} in its tables; {due} are due")
 
     def _check_redrives(self, partition: str, index: int) -> None:
-        """A record has a row or still a dead letter; and one row, however often it was redriven."""
+        """Check that a redriven record has exactly one row or still a dead letter."""
         for way in self._ways(partition, index, set()):
             rows = self.tables.rows[way[-1]]
             if rows > self._readings[partition]:
@@ -283,30 +280,30 @@ class Ledger:
             raise Broken(f"{law}: {name} has not ended at {stage}")
 
     def _may_lose(self, way: list[str]) -> bool:
-        """Whether records may be dropped on this way from the source."""
+        """Return whether records may be dropped on this path from the source."""
         slow = self.scenario.slow
         return Slow.DROP in [slow.get(f"{of}>{to}") for of, to in pairwise(["reader", *way])]
 
     def _held(self, place: End) -> bool:
-        """Whether a dead letter says that a record has ended there."""
+        """Return whether a dead letter accounts for a record at this stage."""
         return self.dead.get(place, 0) > self._removed.get(place, 0)
 
     def _check_order(self, stage: str, name: str) -> None:
-        """Hold a first write against those before it that came the same way."""
+        """Check the order of a first write against earlier writes on the same path."""
         if self.scenario.faults & {LOSSY, SEEK}:
-            return  # what a link has lost, or is read once more, comes after later ones
+            return  # Lost or reread records arrive after later ones.
         source, *steps = name.split(">")
         way = ["reader", *[step.partition(".")[0] for step in steps], stage]
         orders = {self.scenario.orders.get(f"{of}>{to}", Order.NONE) for of, to in pairwise(way)}
         names = accumulate([source, *steps], "{}>{}".format)
         if self.scenario.pushed:
-            return  # an application turns to any sidecar that takes its records
+            return  # An application pushes to any sidecar that accepts.
         if (
             self._may_lose(way[1:])
             or Order.NONE in orders
             or any(map(self.dead.get, zip(way[1:], names, strict=True)))
         ):
-            return  # what was given up once may be written by a later owner
+            return  # A later owner may write an abandoned record.
         partition, index = source_place(name)
         rank = (index, *[int(step.partition(".")[2]) for step in steps])
         turn = None if orders == {Order.PARTITION} else key_of(name)
@@ -326,7 +323,7 @@ class Ledger:
         if self.renewed or self.scenario.faults & _CONTESTED or LOSSY in self.scenario.faults:
             return
         if {Slow.DROP, Slow.DEAD_LETTER} & set(self.scenario.slow.values()):
-            return  # what an edge has given up is committed, and may still be with its consumer
+            return  # A record that an edge abandoned is committed but may still be at its consumer.
         partition, place = source_place(name)
         if not any(low <= place < high for low, high in self._windows[partition]):
             raise Broken(f"{stage} wrote {name} twice; no fault happened while it was open")

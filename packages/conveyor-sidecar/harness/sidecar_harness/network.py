@@ -1,11 +1,11 @@
-"""Links between simulated sidecars: ordered, sometimes slow, sometimes broken.
+"""Ordered links between simulated sidecars, with delays and failures.
 
-A link delivers in order or breaks. When it breaks, each end hears of it in its own time; what was
-under way may still arrive until the receiving end has heard, so that words on an old link overtake
-those on its successor, as they do between real sockets.
+A link delivers in order or breaks. Each end detects a break after its own delay. Messages in flight
+may arrive until the receiver detects it, so messages on an old link can interleave with those on
+its replacement, as with real sockets.
 
-A lossy link takes a record out of a frame, or a whole frame out of a lane, and mends the counts and
-sequences so that nobody notices by them: only the accounts of the lane can tell.
+A lossy link removes a record or a whole frame and adjusts the counts and sequence numbers to hide
+it. Only the lane's accounting can detect the loss.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ Report = Callable[[Event], None]
 
 
 class _End:
-    """One end of a link: who hears on it, under which id, and what is on its way there."""
+    """One end of a link: its receiver, its ID and the messages in flight to it."""
 
     def __init__(self, link: str, report: Report) -> None:
         self.link = link
@@ -56,12 +56,12 @@ class Network:
 
     Args:
         world: The clock.
-        latency_ms: Of one message, at most.
-        repeats: Share of messages that arrive twice.
+        latency_ms: The maximum latency of a message.
+        repeats: The fraction of messages that are duplicated.
 
     Attributes:
-        losses: Share of frames that lose a record, or are lost.
-        lost: How many did.
+        losses: The fraction of frames that lose a record or are lost.
+        lost: The number of such frames so far.
     """
 
     def __init__(self, world: World, latency_ms: int, repeats: float) -> None:
@@ -73,7 +73,7 @@ class Network:
         self.links: list[SimLink] = []
 
     def connect(self, link: str, report: Report, far: Report) -> None:
-        """Connect two ends; the opener hears `LinkUp`."""
+        """Connect two ends and report `LinkUp` to the opener."""
         number = self._world.happened
         made = SimLink(_End(link, report), _End(f"from:{link}:{number}", far))
         self.links.append(made)
@@ -91,7 +91,7 @@ class Network:
                 return
 
     def close(self, report: Report, link: str) -> None:
-        """One end closes; the other hears of it."""
+        """Close one end and notify the other."""
         for candidate in self.links:
             end = candidate.end(link)
             if end is not None and end.report is report and end.open:
@@ -100,7 +100,7 @@ class Network:
                 return
 
     def cut(self, link: SimLink, gone: bool = False) -> None:
-        """Break a link: both ends hear of it, each in its own time."""
+        """Break a link and notify each end after its own delay."""
         if link.broken:
             return
         link.broken = True
@@ -110,7 +110,7 @@ class Network:
             self._world.after(wait, self._downer(end, gone))
 
     def cut_all(self, report: Report) -> None:
-        """A process is gone, with all its ends."""
+        """Break all links of a process."""
         for link in list(self.links):
             for end in (link.near, link.far):
                 if end.report is report:
@@ -118,7 +118,7 @@ class Network:
                     self.cut(link, gone=True)
 
     def _tamper(self, end: _End, frames: list[Frame]) -> list[Frame]:
-        """What is left of frames on a lossy link."""
+        """Return the frames that survive a lossy link."""
         left: list[Frame] = []
         for frame in frames:
             if self._world.odds(self.losses):
@@ -142,7 +142,7 @@ class Network:
         return down
 
     def _whisper(self, end: _End, message: LaneMessage) -> None:
-        """Deliver watermarks: other messages may overtake them, and do not hear of them."""
+        """Deliver watermarks out of band, so that other messages may overtake them."""
         wait = self._world.asides.randint(0, self._latency_ms)
         end.whispered_ms = max(end.whispered_ms, end.arrives_ms, self._world.now_ms + wait)
 
@@ -174,7 +174,7 @@ def is_whisper(message: LaneMessage) -> bool:
 
 
 def _copy(message: LaneMessage) -> LaneMessage:
-    """What the far end gets shares nothing that could change with what was sent."""
+    """Copy a message so that the receiver shares no mutable data with the sender."""
     return replace(
         message,
         hello=deepcopy(message.hello),

@@ -1,9 +1,8 @@
-"""Records whose whole life is written in their names.
+"""Simulated records, whose names determine how they are processed.
 
-A record of the simulated world is its name, padded: `p0/17` is record 17 of partition `p0`, and
-`p0/17>enrich.1` is output 1 that stage `enrich` made of it. What a stage does with a record
-follows from a checksum of its name alone, so the expected end of every source record is known
-before anything runs, and any service instance does the same.
+A record is its padded name: `p0/17` is record 17 of partition `p0`, and `p0/17>enrich.1` is output
+1 that the stage `enrich` derived from it. A checksum of the name determines what a stage does, so
+every outcome is known in advance and all instances behave alike.
 """
 
 from __future__ import annotations
@@ -16,13 +15,13 @@ from zlib import crc32
 from conveyor_sdk.carrier.frame import Frame, read_u32, write_u32
 
 DISORDER_MS = 250
-"""By so much at most a record is older than one before it, unless it is late."""
+"""The maximum out-of-orderness of a record that is not late."""
 LARGE_BYTES = 400
 """Size of the records that are above the simulated limit."""
 
 
 class Fate(Enum):
-    """What the service of a stage does with a record, always."""
+    """The deterministic outcome of a record at a stage."""
 
     FINE = "fine"
     REJECTED = "rejected"

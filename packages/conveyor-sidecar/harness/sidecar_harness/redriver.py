@@ -53,11 +53,11 @@ class Redriver:
 
     @property
     def busy(self) -> bool:
-        """Whether a letter is under way."""
+        """Whether a redrive is in flight."""
         return any(not letter.gone for letter in self._sent)
 
     def stored(self, effect: StoreDeadLetter, names: list[str]) -> None:
-        """Letters came to the disk; those of every third record are redriven, once each."""
+        """Schedule one redrive for the new dead letters of every third record."""
         frame = effect.frame
         if effect.tombstone is not None:
             return
@@ -77,7 +77,7 @@ class Redriver:
             self._world.after(self._world.chance.choice(_DELAYS_MS), partial(self._send, letter))
 
     def answered(self, effect: Redelivered) -> None:
-        """A sidecar says what became of a letter."""
+        """Handle a sidecar's response to a redrive."""
         letter = self._asked.pop(effect.request_id)
         if effect.reason:
             self._world.after(_PAUSE_MS, lambda: self._send(letter))
@@ -100,7 +100,7 @@ class Redriver:
         self._world.after(_PATIENCE_MS, lambda: self._look_after(request_id))
 
     def _look_after(self, request_id: int) -> None:
-        """No answer: the sidecar may have died with it."""
+        """Handle a missing response, because the sidecar may have died."""
         letter = self._asked.get(request_id)
         if letter is not None:
             self._send(letter)

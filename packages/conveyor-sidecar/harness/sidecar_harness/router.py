@@ -1,4 +1,4 @@
-"""The simulated routers: who runs what under which term, and which positions are committed."""
+"""The simulated routers, which hold assignments, terms and committed positions."""
 
 from __future__ import annotations
 
@@ -46,12 +46,12 @@ class _Position:
 
 
 class Router:
-    """What the router cluster has agreed on.
+    """The replicated state of the router cluster.
 
     Args:
         world: The clock.
-        ledger: Told of every position that is recorded.
-        boots: The live boot of every sidecar.
+        ledger: Receives every committed position.
+        boots: The current boot of every sidecar.
     """
 
     def __init__(self, world: World, ledger: Ledger, boots: dict[str, int]) -> None:
@@ -63,10 +63,10 @@ class Router:
         self.up = True
         self.readers: dict[str, int] = {}
         self.revoked: dict[str, int] = {}
-        """Partitions that their owners shall give back, and the table that told them first."""
+        """The revoked partitions, with the table revision that first announced each."""
         self._leaving: set[int] = set()
         self.leaving: dict[tuple[str, int], int] = {}
-        """Instances that end what they have begun, and the table that told them first."""
+        """The draining instances, with the table revision that first announced each."""
         self._term = 1
         self._version = 1
         self._instances: dict[tuple[str, int], Instance] = {}
@@ -127,12 +127,12 @@ class Router:
         return Table(self.revision, {PIPELINE: pipeline})
 
     def move(self, sidecar: str | None, live: list[str], stage: str = "") -> None:
-        """Assign anew what `sidecar` runs, or any one instance if None, under newer terms.
+        """Reassign a sidecar's work, or one random instance, under newer terms.
 
         Args:
-            sidecar: Whose work it is.
-            live: Who may have it.
-            stage: Only its instances.
+            sidecar: The current owner, or None to move one random instance.
+            live: The sidecars that can take the work.
+            stage: Restricts the move to this stage.
         """
         if not live:
             return
@@ -155,7 +155,7 @@ class Router:
             self._world.say(f"router moves {chosen}")
 
     def renew(self, sidecar: str) -> None:
-        """The services beside a sidecar had gone: what they do begins anew, where it was."""
+        """Restart the instances of a sidecar in place after its services were down."""
         for (stage, index), instance in sorted(self._instances.items()):
             if instance.sidecar_id == sidecar and stage != "reader":
                 self._place(stage, index, sidecar)
@@ -163,7 +163,7 @@ class Router:
         self._world.say(f"router renews the stages of {sidecar}")
 
     def hand_over(self, partitions: list[str], away_from: str = "") -> None:
-        """Give partitions to other readers under newer terms; all instances stay as they are."""
+        """Move partitions to other readers under newer terms, without moving instances."""
         readers = [i for i in self._instances.values() if i.stage == "reader"]
         stay = [i.index for i in readers if i.index not in self._leaving]
         others = [i.index for i in readers if i.index in stay and i.sidecar_id != away_from]
@@ -176,14 +176,14 @@ class Router:
         self._world.say(f"router hands {partitions} over")
 
     def revoke(self, partitions: list[str]) -> None:
-        """Let the owners of partitions end what they have read, and read no more."""
+        """Tell the owners of partitions to stop reading and drain them."""
         self.revision += 1
         for partition in partitions:
             self.revoked.setdefault(partition, self.revision)
         self._world.say(f"router revokes {partitions}")
 
     def keep(self, partition: str) -> bool:
-        """Leave a revoked partition to its owner, under the same term; tell whether it was one."""
+        """Cancel a revocation without a new term, and return whether there was one."""
         if partition not in self.revoked or self.readers[partition] in self._leaving:
             return False
         del self.revoked[partition]
@@ -192,7 +192,7 @@ class Router:
         return True
 
     def seek(self, partition: str, index: int) -> None:
-        """Have a partition read on from a record, by its owner under the next term."""
+        """Make a partition's owner resume at a record under the next term."""
         stable, term = self._scenario.stable_offsets, self._next_term()
         position = position_of(index, stable)
         ordinal = int.from_bytes(position, "big") if stable else self._positions[partition].ordinal
@@ -202,7 +202,7 @@ class Router:
         self._world.say(f"{partition} is read from {index} again")
 
     def scale_readers(self, sidecar: str) -> None:
-        """Let another reader come, with a partition for it, or one go that has given all back."""
+        """Add a reader with a partition, or remove one that has released all of its own."""
         indexes = [index for stage, index in sorted(self._instances) if stage == "reader"]
         stay = [index for index in indexes if index not in self._leaving]
         if len(stay) > 1 and self._world.odds(0.5):
@@ -230,7 +230,7 @@ class Router:
         self._world.say(f"router scales {stage} from {count}")
 
     def let_leave(self, keys: list[tuple[str, int]], live: list[str]) -> None:
-        """Have instances end what they have begun; where nobody else can go on, others begin."""
+        """Drain instances, and start replacements for stages that would have none."""
         self.revision += 1
         for key in keys:
             self.leaving.setdefault(key, self.revision)
@@ -240,7 +240,7 @@ class Router:
         self._world.say(f"router lets {keys} leave")
 
     def take_away(self, key: tuple[str, int]) -> None:
-        """An instance has ended what it had begun, or its sidecar is gone; its stage has others."""
+        """Remove a drained or dead instance of a stage that has other instances."""
         del self.leaving[key]
         if len(self.runs(key[0])) > 1:
             del self._instances[key]
@@ -262,7 +262,7 @@ class Router:
         return [name for name in self._scenario.stages if name != "reader"]
 
     def staying(self, stage: str) -> list[int]:
-        """The instances of a stage that shall not leave."""
+        """Return the instances of a stage that are not draining."""
         return [
             i for of, i in sorted(self._instances) if of == stage and (of, i) not in self.leaving
         ]
@@ -276,13 +276,13 @@ class Router:
         self._world.say(f"router adds {stage} {free}")
 
     def change(self) -> None:
-        """The pipeline has another version; who runs what stays as it is."""
+        """Increment the pipeline's version without changing the assignment."""
         self._version += 1
         self.revision += 1
         self._world.say("the pipeline is changed")
 
     def quarantine(self, effect: QuarantineRecord) -> None:
-        """Remember a record that kills the service of a stage."""
+        """Record a poison record of a stage."""
         known = self._poison.setdefault(effect.stage, set())
         known.add((effect.fingerprint, effect.size))
         stage = self._stages[effect.stage]
@@ -294,7 +294,7 @@ class Router:
         self._world.say(f"{effect.stage} has {len(known)} quarantined records")
 
     def commit(self, positions: tuple[PositionCommit, ...]) -> tuple[PositionRefusal, ...]:
-        """Record positions; refuse those of older owners."""
+        """Commit positions, rejecting those of older owners."""
         refused: list[PositionRefusal] = []
         for commit in positions:
             name = commit.partition.partition

@@ -1,4 +1,4 @@
-"""What a seed means: a pipeline, who runs it, how large everything is, and what goes wrong."""
+"""Derives a pipeline, its placement, its sizes and its faults from a seed."""
 
 from __future__ import annotations
 
@@ -16,36 +16,36 @@ STAGES = ("reader", "parse", "enrich", "audit", "store", "archive")
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """One world.
+    """The parameters of one world.
 
     Attributes:
-        seed: Reproduces everything.
+        seed: Reproduces the world.
         stages: The pipeline.
         parallelism: Instances by stage.
-        sidecars: Number of sidecars; every one can run every stage.
-        partitions: Number of source partitions.
-        records: Records in each.
-        stable_offsets: The source declares them.
-        orders: What edges keep in order; those that are not named keep nothing.
-        slow: What edges do that do not block.
-        stuck: A stage whose service is busy until the storm is over; empty: none.
-        faults: What goes wrong at all: names in `FAULTS`, and `LOSSY`, `CALM`, `SEEK`.
-        storm_ms: Faults happen until then; afterwards everything heals.
-        latency_ms: Of the network and the services, at most.
-        pace_ms: Between two batches of a source, at most.
-        service_ms: Until a service answers, at most.
-        fixed_addresses: A sidecar that comes back listens where it did before.
-        concurrency: Calls that a service takes at a time.
+        sidecars: The number of sidecars. Each can run every stage.
+        partitions: The number of source partitions.
+        records: The number of records per partition.
+        stable_offsets: Whether the source declares stable offsets.
+        orders: The ordering of each edge. Other edges are unordered.
+        slow: The slow-consumer policy of the edges that do not block.
+        stuck: A stage whose service is busy throughout the fault phase, or empty.
+        faults: The enabled faults: names in `FAULTS`, and `LOSSY`, `CALM` and `SEEK`.
+        storm_ms: The end of the fault phase.
+        latency_ms: The maximum latency of the network and the services.
+        pace_ms: The maximum interval between source batches.
+        service_ms: The maximum response time of a service.
+        fixed_addresses: Whether a restarted sidecar keeps its address.
+        concurrency: The number of concurrent calls that a service accepts.
         frame_records: See `EngineOptions`.
         stage_records: See `EngineOptions.stage_records_max`.
         retained_bytes: See `EngineOptions.retained_bytes_max`.
-        pushed: Applications push the records; nobody reads them from a position.
-        idle_ms: After so long without a record a partition is not waited for.
+        pushed: Whether applications push the records instead of a source being read.
+        idle_ms: The time without records after which a partition is idle.
         frame_bytes: See `EngineOptions`.
-        record_ms: What a service needs for each record of a call, beside `service_ms`.
-        batch_records: Records in a batch of a source, at most.
+        record_ms: The service time per record, in addition to `service_ms`.
+        batch_records: The maximum number of records in a source batch.
         broken: With `BROKEN`, the stage whose first instance fails for every record.
-        flapping_ms: That instance alternates between failing and working for this long; 0: never.
+        flapping_ms: How long that instance alternately fails and works. 0 disables flapping.
     """
 
     seed: int
@@ -78,7 +78,7 @@ class Scenario:
 
     @property
     def calm(self) -> bool:
-        """Much happens, and nothing fails."""
+        """Whether the world has planned changes but no faults."""
         return bool(self.faults) and self.faults <= CALM
 
     @property
@@ -97,11 +97,11 @@ class Scenario:
         return all(edge in self.orders for edge in edges)
 
     def address(self, sidecar: str, boot: int) -> str:
-        """Where a sidecar listens in one of its lives."""
+        """Return a sidecar's address for one of its boots."""
         return sidecar if self.fixed_addresses else f"{sidecar}:{boot}"
 
     def options(self, sidecar: str, boot: int) -> EngineOptions:
-        """The engine's options in one life of a sidecar."""
+        """Return the engine's options for one boot of a sidecar."""
         return EngineOptions(
             sidecar,
             f"{sidecar}-{boot}",
@@ -129,14 +129,14 @@ class Scenario:
 
 
 _COMMON = (
-    "crash",  # sidecars die, at any step, and come back with nothing
-    "cut",  # links break; what is under way on them arrives late or not at all
-    "repeat",  # messages arrive twice
-    "service-crash",  # services die, with or without having done their work
-    "flaky",  # services refuse, fail, answer garbage, answer late or never
-    "reassign",  # instances and partitions move while their owners are alive
-    "zombie",  # a sidecar is cut off from the routers for a while, and its work is given to others
-    "router-outage",  # commits fail, or succeed unheard
+    "crash",  # Sidecars die at any step and restart empty.
+    "cut",  # Links break, and messages in flight are late or lost.
+    "repeat",  # Messages are duplicated.
+    "service-crash",  # Services die before or after doing their work.
+    "flaky",  # Services reject, fail, hang or respond with garbage.
+    "reassign",  # Instances and partitions move from live owners.
+    "zombie",  # A sidecar is partitioned from the routers and its work is reassigned.
+    "router-outage",  # Commits fail or lose their response.
     "letter-failure",  # dead letters cannot be stored for a while
     "source-failure",  # source streams break, partitions fail for a while
     "new-version",  # the pipeline is changed while records flow
@@ -147,27 +147,27 @@ FAULTS = (
     "scale",  # a stage gets more instances, or fewer
 )
 HAND_OVER = "hand-over"
-"""No fault at all, alone or beside any of the others: partitions move between living readers."""
+"""Not a fault: partitions move between live readers. Combines with any fault."""
 SERVICE_STOP = "service-stop"
-"""No fault: services end what they have, go, and come back."""
+"""Not a fault: services drain, stop and return."""
 RESTART = "restart"
-"""No fault: a sidecar drains, leaves when it has ended what it had begun, and comes back."""
+"""Not a fault: a sidecar drains, stops and returns."""
 RESIZE = "resize"
-"""No fault: a stage gets an instance more, or one goes that has ended what it had begun."""
+"""Not a fault: a stage gains an instance or loses a drained one."""
 NEW_VERSION = "new-version"
-"""No fault: a document is applied that leaves the ways of records as they are."""
+"""Not a fault: a manifest is applied that does not change the routing."""
 CALM = frozenset({HAND_OVER, SERVICE_STOP, RESTART, RESIZE, NEW_VERSION})
-"""With nothing else each record is written once."""
+"""If only these occur, each record is written once."""
 SEEK = "seek"
-"""Beside any of the others: an operator has a partition read once more from an earlier position."""
+"""An operator rewinds a partition. Combines with any fault."""
 LOSSY = "lossy"
-"""A fault of its own, beside any of the others: links lose records and hide it."""
+"""Links lose records silently. Combines with any fault."""
 BROKEN = "broken-instance"
-"""Alone or beside other faults: one instance behind ordered edges fails for every record."""
+"""One instance downstream of ordered edges fails for every record. Combines with any fault."""
 
 
 def _faults(chance: Random) -> frozenset[str]:
-    """None in some worlds, all of the common ones in others, else a few."""
+    """Choose no faults, all common faults or a few of them."""
     if chance.random() < 0.12:
         return frozenset()
     if chance.random() < 0.15:
@@ -187,7 +187,7 @@ def scenario(seed: int) -> Scenario:
     orders = {edge: Order.KEY for edge in edges if chance.random() < 0.15}
     faults = _faults(chance)
     sidecars = chance.randint(1, 4)
-    if "zombie" in faults:  # it takes two for one to be replaced by the other
+    if "zombie" in faults:  # A replacement needs a second sidecar.
         sidecars = max(2, sidecars)
         partitions = max(2, partitions)
         parallelism["reader"] = 2
@@ -204,10 +204,10 @@ def scenario(seed: int) -> Scenario:
         edge = chance.choice(edges)
         slow[edge] = chance.choice((Slow.DEAD_LETTER, Slow.DROP, Slow.SPILL, Slow.SPILL))
         stuck = edge.partition(">")[2]
-    lasting = 6 * storm_ms // (records * partitions)  # the storm ends about when the records do
+    lasting = 6 * storm_ms // (records * partitions)  # Lasts about as long as the records.
     faults = _beside(seed, faults)
     calm = bool(faults) and faults <= CALM
-    if calm:  # records wait for slow services, and none of them harms one
+    if calm:  # Services are slow but never fail a record.
         stages = {name: replace(stage, poison=0) for name, stage in stages.items()}
     stable_offsets = chance.random() < 0.4
     pace_ms = chance.choice((latency_ms, lasting, lasting))
@@ -239,7 +239,7 @@ def scenario(seed: int) -> Scenario:
 
 
 def _broken_instance(plan: Scenario, edges: list[str]) -> Scenario:
-    """In one world in eight an instance is broken until the storm ends; then its keys return."""
+    """In one world in eight, break an instance for the whole fault phase."""
     chance = Random(-8_000_000 - plan.seed)
     if chance.random() >= 1 / 8 or plan.calm:
         return plan
@@ -265,14 +265,14 @@ def _broken_instance(plan: Scenario, edges: list[str]) -> Scenario:
 
 
 def _one_by_one(plan: Scenario) -> Scenario:
-    """In one world in four each record mostly comes alone, and finds nobody before it."""
+    """In one world in four, let most records arrive alone at an idle pipeline."""
     if Random(-7_000_000 - plan.seed).random() >= 1 / 4 or plan.calm:
         return plan
     return replace(plan, batch_records=1, pace_ms=max(plan.pace_ms, 10 * plan.latency_ms))
 
 
 def _backlog(plan: Scenario) -> Scenario:
-    """In one world in six more comes than services manage, so that frames and calls are merged."""
+    """In one world in six, overload the services so that frames and calls merge."""
     chance = Random(-6_000_000 - plan.seed)
     if chance.random() >= 1 / 6:
         return plan
@@ -290,9 +290,9 @@ def _backlog(plan: Scenario) -> Scenario:
 
 
 def _beside(seed: int, faults: frozenset[str]) -> frozenset[str]:
-    """Add what comes beside any other faults, without changing the rest of the world.
+    """Add the combinable faults without changing the rest of the world.
 
-    One world in five is calm and busy instead.
+    One world in five gets planned changes and no faults instead.
     """
     if (calm := Random(-5_000_000 - seed)).random() < 0.2:
         return frozenset(calm.sample(sorted(CALM), calm.randint(1, len(CALM))))

@@ -1,7 +1,7 @@
-"""Simulated services: a source, transforms and sinks, well-behaved or not.
+"""Simulated sources, transforms and sinks, which may misbehave.
 
-Every sidecar has a host of services beside it, which lives and dies apart from it. A call that was
-under way when the service died may have had its effect; the caller cannot know.
+Each sidecar has a service host that crashes independently of it. A call in flight during a crash
+may have taken effect without the caller's knowledge.
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ class SourceStream:
         self._say(SourceRevoked(self.source, self.stream, partition))
 
     def grant(self, effect: GrantSourceCredit) -> None:
-        """More may be sent."""
+        """Grant more credit."""
         self._records_limit = max(self._records_limit, effect.records_limit)
         self._bytes_limit = max(self._bytes_limit, effect.bytes_limit)
         self.wake()
@@ -174,7 +174,7 @@ class SourceStream:
             self._say(SourcePartitionFailed(self.source, self.stream, partition, kind, "not now"))
             self.wake()
         else:
-            # Records that nobody asked for, or the same ones again without being asked.
+            # Send unrequested or repeated records.
             body, lengths = encode(["stray"])
             self._say(
                 SourceBatchRead(self.source, self.stream, "p9", body, lengths, b"", write_u64([0]))
@@ -188,11 +188,11 @@ class SourceStream:
 
 
 class ServiceHost:
-    """The services beside one sidecar.
+    """The services of one sidecar.
 
     Args:
         world: The clock.
-        ledger: Where effects show.
+        ledger: Receives their effects.
     """
 
     def __init__(self, world: World, ledger: Ledger) -> None:
@@ -208,7 +208,7 @@ class ServiceHost:
         self._streams: dict[tuple[InstanceKey, int], SourceStream] = {}
 
     def die(self) -> None:
-        """All services of the host die; those who called hear of it."""
+        """Crash all services of the host and notify their callers."""
         self.up = False
         self.generation += 1
         self._ledger.service_died()
@@ -222,7 +222,7 @@ class ServiceHost:
         self._streams.clear()
 
     def forget(self) -> None:
-        """The sidecar died: its calls go on, its streams do not."""
+        """Close the streams of a dead sidecar. Its calls keep running."""
         for stream in self._streams.values():
             stream.alive = False
         self._streams.clear()
@@ -245,7 +245,7 @@ class ServiceHost:
 
     @property
     def flaky_now(self) -> bool:
-        """Whether things still go wrong."""
+        """Whether the services currently misbehave."""
         return self._world.now_ms < self._scenario.storm_ms
 
     def close_source(self, source: InstanceKey, number: int) -> None:
@@ -255,7 +255,7 @@ class ServiceHost:
             stream.alive = False
 
     def call(self, effect: CallService, report: Report) -> None:
-        """Answer a call, after a while."""
+        """Respond to a call after a delay."""
         if not self.up:
             kind = CallFailureKind.UNREACHABLE
             report(CallFailed(effect.call_id, kind, "nobody listens"))
@@ -270,7 +270,7 @@ class ServiceHost:
         wait = work_ms + self._world.chance.randint(0, self._scenario.service_ms)
         trouble = self._world.chance.random() if self.flaky and self.flaky_now else 1.0
         if trouble < 0.03:
-            return  # it never answers
+            return  # The call hangs.
         if trouble < 0.06:
             wait += 3 * effect.timeout_ms
 
@@ -291,7 +291,7 @@ class ServiceHost:
         self._world.after(wait, answer)
 
     def cancel(self, report: Report, call_id: int) -> None:
-        """The caller lost interest; the work may have been done."""
+        """Cancel a call, which may already have taken effect."""
         found = self._calls.pop((report, call_id), None)
         if found is not None:
             self._ledger.fault()
@@ -303,11 +303,11 @@ class ServiceHost:
         return any(fate(stage, name) is Fate.KILLER for name in names_of(call.frame))
 
     def _answer(self, call: CallService) -> Event:
-        """Do the work of a call and answer it."""
+        """Process a call and respond."""
         stage = self._scenario.stages[call.instance.stage]
         names = names_of(call.frame)
         fates = [fate(stage, name) for name in names]
-        if Fate.KILLER in fates:  # it died before it had done anything
+        if Fate.KILLER in fates:  # The service crashes before any effect.
             return CallFailed(call.call_id, CallFailureKind.LOST, "the service died")
         failures = [
             Failure(
@@ -323,7 +323,7 @@ class ServiceHost:
             failures = [Failure(i, FailureKind.RETRY, "raised", shared=True) for i in everybody]
         elif self.flaky and self.flaky_now:
             failures = self._fail_some(names, failures)
-        elif self.flaky_now and self._scenario.calm:  # frames end in parts then
+        elif self.flaky_now and self._scenario.calm:  # Frames are then acknowledged in parts.
             busy = [place for place in range(len(names)) if self._world.odds(0.3)]
             failures += [Failure(place, FailureKind.BUSY, "later", "", 50) for place in busy]
         if stage.kind == "sink":
@@ -358,7 +358,7 @@ class ServiceHost:
         return failures
 
     def _trouble(self, call: CallService, trouble: float) -> Event:
-        """An answer that is of no use."""
+        """Return a failure or an invalid response."""
         count = call.frame.count
         number = call.call_id
         if trouble < 0.09:
@@ -385,12 +385,12 @@ def _broken(call: CallService) -> Event:
 
 
 def _raises(stage: SimStage) -> bool:
-    """Whether its handler takes batches, and fails as a whole because of one record."""
+    """Return whether a batch handler fails entirely because of one record."""
     return checksum(stage.name, "raises") % 2 == 0
 
 
 def _held_back(frame: Frame, failures: list[Failure]) -> list[Failure]:
-    """A sink that keeps an order writes nothing after a record of the same turn that it did not."""
+    """Hold back the records that follow an unwritten one in its ordering group."""
     turns = frame.key_hashes or ()
     failed = {failure.index: failure.kind for failure in failures}
     held: set[int] = set()

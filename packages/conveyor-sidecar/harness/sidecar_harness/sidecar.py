@@ -1,7 +1,7 @@
-"""A simulated sidecar: the engine under test, and a shell that performs its effects.
+"""A simulated sidecar: the engine under test and a shell that performs its effects.
 
-The shell may die between any two effects. Everything that it reports to the engine arrives as an
-event of its own, in the order of virtual time.
+The shell may die between any two effects. Each report to the engine is a separate event in virtual
+time.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from sidecar_harness.world import World
 
 
 class Reporter:
-    """The way back into one life of a sidecar: what is reported to a dead one is not heard."""
+    """Delivers events to one sidecar process, and drops them once it is dead."""
 
     def __init__(self, sidecar: SimSidecar, boot: int) -> None:
         self._sidecar = sidecar
@@ -55,13 +55,13 @@ class Reporter:
 
 
 class SimSidecar:
-    """One sidecar with its host of services, through all its lives.
+    """One sidecar and its service host, across restarts.
 
     Args:
-        name: Its id.
+        name: The sidecar's ID.
         world: The clock.
-        network: Its links.
-        ledger: The laws.
+        network: The network.
+        ledger: Checks the invariants.
     """
 
     def __init__(self, name: str, world: World, network: Network, ledger: Ledger) -> None:
@@ -91,7 +91,7 @@ class SimSidecar:
         self._spool: dict[int, bytes] = {}
 
     def start(self) -> None:
-        """Begin a life, with an empty memory."""
+        """Start a new process with empty memory."""
         self.boot += 1
         self._spool = {}
         self.alive = True
@@ -107,7 +107,7 @@ class SimSidecar:
             self.services_up()
 
     def die(self, with_services: bool = False) -> None:
-        """End this life at once."""
+        """Kill the process."""
         if not self.alive:
             return
         self.alive = False
@@ -122,7 +122,7 @@ class SimSidecar:
         self.on_death(self.name)
 
     def services_up(self, only: str = "") -> None:
-        """The services beside it answer, or that of one stage."""
+        """Report all services, or that of one stage, as available."""
         for stage in [only] if only else self._scenario.stages:
             name = f"{self.name}/{stage}"
             self.report(
@@ -136,12 +136,12 @@ class SimSidecar:
             )
 
     def services_down(self, only: str = "") -> None:
-        """It has noticed that the services, or that of one stage, are gone."""
+        """Report all services, or that of one stage, as unavailable."""
         for stage in [only] if only else self._scenario.stages:
             self.report(ServiceDown(f"{self.name}/{stage}", "gone"))
 
     def handle(self, report: Reporter, event: Event) -> None:
-        """Give an event to the engine and perform what it wants."""
+        """Give an event to the engine and perform its effects."""
         if report is not self.report or self.engine is None:
             return
         self.manners.hears(event)
@@ -152,7 +152,7 @@ class SimSidecar:
         self._schedule_tick()
 
     def _perform(self, wanted: list[fx.Effect]) -> None:
-        """Do what the engine wants, as long as this life lasts."""
+        """Perform the engine's effects until the process dies."""
         for effect in wanted:
             if self.engine is None:
                 return
@@ -163,12 +163,13 @@ class SimSidecar:
             _PERFORM[type(effect)](self, effect)
 
     def uses(self, stage: str) -> bool:
-        """Whether anything that the service of a stage has begun has not ended."""
+        """Return whether the service of a stage has unacknowledged work."""
         return self.engine is not None and self.engine.service_in_use(f"{self.name}/{stage}")
 
     def has_released(self, pipeline: str, what: str, revision: int, stage: str = "reader") -> bool:
-        """Whether a heartbeat says so of a partition, or of another stage's instance, under a table
-        of the revision or a later one.
+        """Return whether a heartbeat reports a partition or an instance as released.
+
+        The heartbeat must be based on a table of this revision or a later one.
         """
         if self.engine is None or self.isolated:
             return False
@@ -177,7 +178,7 @@ class SimSidecar:
         return now.table_revision >= revision and held is not None and what in held.released
 
     def check_quiet(self) -> None:
-        """When everything has ended nothing may be held."""
+        """Check that nothing is retained after all records are acknowledged."""
         if self.engine is None:
             return
         now = self.engine.statistics()
@@ -226,7 +227,7 @@ class SimSidecar:
             raise Broken(f"{self.name} has a negative account: {now}")
 
     def _check_stages(self, now: EngineStatistics) -> None:
-        """What came into a stage has left it in one way that has a name, or is still there."""
+        """Check that every record that entered a stage is accounted for."""
         for stage, counters in now.stages.items():
             held = now.open.get(stage)
             if counters.received != counters.settled + (held.in_hand if held else 0):
@@ -386,10 +387,10 @@ class SimSidecar:
             self._ledger.ejected(str(effect.fields["stage"]), int(effect.fields["instance"]))
 
     def _ignore(self, effect: fx.Effect) -> None:
-        """Nothing of the simulated world depends on it."""
+        """Ignore an effect that does not matter to the simulation."""
 
     def learn(self) -> None:
-        """Get the present table, if the routers can be heard and know this process."""
+        """Fetch the current table if the routers are reachable and know this process."""
         router = self.router
         if self.alive and not self.isolated and router and router.boots[self.name] == self.boot:
             self.report(TableChanged(router.table(self.name)))

@@ -1,12 +1,13 @@
-"""How one life of a sidecar behaves towards others: laws that the outside world cannot see.
+"""Invariants of a sidecar's protocol behavior that the ledger cannot see.
 
-The ledger sees what was written and committed. That is not enough: an engine without any dedup
-loses nothing, and one that ignores credit is saved by the bounds upstream. So each life is watched:
+The ledger sees only writes and commits. An engine without deduplication loses nothing, and upstream
+limits mask an engine that ignores credit. Each sidecar process is therefore also checked for these
+rules:
 
-* a frame that is new on a lane starts only below what the lane's consumer has granted (R3);
-* a sink is never given a record again that it has accepted (R5), unless its instance began anew;
-* a source's record is never sent again when its end was heard of, see `heard_ends`;
-* the watermark that an instance's service is told never goes back.
+* A new frame starts within the credit that the lane's consumer has granted (R3).
+* A sink never gets a record that it has accepted (R5), unless its instance restarted.
+* An acknowledged source record is never resent (see `heard_ends`).
+* The watermark that a service receives never decreases.
 """
 
 from __future__ import annotations
@@ -29,11 +30,11 @@ _Owner = tuple[InstanceKey, int]
 
 
 class SidecarRules:
-    """What one life of a sidecar was granted, has sent, and has had accepted.
+    """Tracks the credit, sent frames and accepted records of one sidecar process.
 
     Args:
-        name: Of the sidecar.
-        lossy: Links lose frames in silence.
+        name: The sidecar's name.
+        lossy: Whether links lose frames silently.
     """
 
     def __init__(self, name: str, lossy: bool = False) -> None:
@@ -48,7 +49,7 @@ class SidecarRules:
         self._heard_ends = HeardEnds(name)
 
     def hears(self, event: Event) -> None:
-        """The engine is about to hear of something."""
+        """Observe an event before the engine handles it."""
         if isinstance(event, LaneMessageReceived):
             self._heard_ends.hears(event.message)
             answers = event.message.hello_ack.lanes if event.message.hello_ack else []
@@ -67,7 +68,7 @@ class SidecarRules:
                 self._accepted.clear()
 
     def says(self, message: LaneMessage) -> None:
-        """A bundle leaves."""
+        """Check an outgoing bundle."""
         if not self._lossy:
             self._heard_ends.says(message)
         for frame in message.data:
@@ -84,7 +85,7 @@ class SidecarRules:
             self._sent[frame.lane] = (frame.sequence, *total)
 
     def calls(self, call: CallService) -> None:
-        """A service is called."""
+        """Check a call to a service."""
         owner, watermark_us = (call.instance, call.term), call.watermark_us or 0
         if watermark_us < self._watermarks.get(owner, 0):
             raise Broken(f"{self._name}: the watermark of {call.instance.stage} goes back")
@@ -98,7 +99,7 @@ class SidecarRules:
                 raise Broken(f"{call.instance.stage} is given {name} again, which it has accepted")
 
     def gives_up(self, call_id: int) -> None:
-        """Nobody waits for a call any more, even if its answer has just come."""
+        """Record that a call was abandoned, even if its response has just arrived."""
         call = self._calls.pop(call_id, None)
         if call is not None:
             self._accepted.get((call.instance, call.term), set()).difference_update(_lineages(call))
@@ -115,7 +116,7 @@ class SidecarRules:
         failed = {failure.index for failure in event.failures}
         if call is None or max(failed, default=0) >= call.frame.count:
             return
-        # Where an order is kept, what came after a record that failed is delivered again after it.
+        # With ordering, the successors of a failed record are redelivered after it.
         end = min(failed, default=None) if call.frame.key_hashes_column else None
         accepted = self._accepted.setdefault((call.instance, call.term), set())
         accepted.update(

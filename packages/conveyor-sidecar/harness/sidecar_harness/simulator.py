@@ -1,16 +1,15 @@
-"""Worlds from seeds: run the delivery engine through faults and hold it to its laws.
+"""Run the delivery engine in seeded simulations with faults, and check its invariants.
 
     python -m conveyor_sidecar.testing.simulator --seeds 2000 --jobs 2
     python -m conveyor_sidecar.testing.simulator --seed 17
 
-A seed decides the pipeline, who runs it, all sizes and latencies, and every fault. A failing seed
-prints the command that replays it, with the tale of what happened. Several engines run at once,
-with a simulated network, services, routers and disks between them; sidecars die between any two
-effects, links break and deliver late, services lie, owners are replaced without hearing of it.
+A seed determines the pipeline, its placement, all sizes and latencies, and every fault. A failing
+seed prints the command that replays it with a trace. Several engines run together with a simulated
+network, services, routers and disks. Sidecars die between any two effects, links break and deliver
+late, services misbehave, and owners are replaced without notice.
 
-The laws are in `ledger` (nothing lost, nothing committed before it has ended, no duplicate under
-one lineage, duplicates only of what was open when something failed) and in `sidecar` (bounds of
-memory, nothing held at the end); here is the last one: after the storm everything ends.
+`ledger` checks for loss, early commits and duplicates, and `sidecar` checks memory bounds. This
+module checks liveness: after the fault phase, every record is acknowledged.
 """
 
 from __future__ import annotations
@@ -36,26 +35,26 @@ from sidecar_harness.sidecar import SimSidecar
 from sidecar_harness.world import World
 
 HEALING_MS = 120_000
-"""Virtual time after the storm in which everything must end."""
+"""The virtual time allowed for all records to be acknowledged after the fault phase."""
 EVENTS_MAX = 300_000
-"""Things that may happen in one world."""
+"""The maximum number of events in one world."""
 _CHUNK = 20
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What came of a seed.
+    """The result of one seed.
 
     Attributes:
-        seed: Which.
-        problem: The law that was broken; empty: none.
-        happened: Things that happened.
-        records: Source records.
-        written: Writes at sinks.
-        duplicates: Writes beyond the first.
-        dead: Dead letters.
-        faults: Kinds of faults.
-        digest: Of the whole tale.
+        seed: The seed.
+        problem: The violated invariant, or empty.
+        happened: The number of events.
+        records: The number of source records.
+        written: The number of writes at sinks.
+        duplicates: The number of repeated writes.
+        dead: The number of dead letters.
+        faults: The types of faults.
+        digest: A hash of the trace.
     """
 
     seed: int
@@ -167,7 +166,7 @@ def _take(chunks: Iterator[range], count: int) -> list[range]:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run seeds and print what came of them; 1 if a law was broken."""
+    """Run seeds, print the results, and return 1 if an invariant was violated."""
     parser = argparse.ArgumentParser(
         prog="python -m conveyor_sidecar.testing.simulator", description=(__doc__ or "")
     )

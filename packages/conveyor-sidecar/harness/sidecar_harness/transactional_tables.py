@@ -1,4 +1,4 @@
-"""The tables of simulated services that note what they have done, by the rules of the SDK."""
+"""The tables of simulated services that deduplicate with the SDK's rules."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from conveyor_sidecar.core.redrive_ids import call_progress, service_frame
 
 
 class TransactionalTables:
-    """What all transactional services of a world hold; it outlives every process.
+    """The data of all transactional services of a world, which survives crashes.
 
     Attributes:
-        rows: By stage and name of the record.
-        lineages: Under which it came; each is due a row.
+        rows: The rows by stage and record name.
+        lineages: The record IDs seen, each of which must have a row.
     """
 
     def __init__(self) -> None:
@@ -29,7 +29,7 @@ class TransactionalTables:
         self._transaction = _MemoryTransaction()
 
     def write(self, call: CallService, names: Sequence[str], places: Sequence[int]) -> None:
-        """Write those records of a call that stand at `places`, and that are not written yet."""
+        """Write the records at the indexes `places` of a call, unless already written."""
         stage, lineage, marks, progress = _request(call)
         for place in places:
             of_record = lineage[16 * place : 16 * place + 16]
@@ -40,10 +40,10 @@ class TransactionalTables:
         records.note(sorted(wanted))
 
     def handle(self, call: CallService, places: Sequence[int]) -> set[int]:
-        """Handle those records of a transform's call that stand at `places`.
+        """Process the records at the indexes `places` of a transform's call.
 
         Returns:
-            The places of records that are known to have ended: nothing is to come of them.
+            The indexes of records that are already acknowledged and must produce no output.
         """
         records = HandledRecords(self._transaction, *_request(call))
         answers = records.answers()
@@ -58,7 +58,7 @@ def _request(call: CallService) -> tuple[str, bytes, bytes, CallProgress]:
 
 
 class _MemoryTransaction(AnswerTransaction):
-    """Simulated time stands still during a transaction, so nothing happens beside it."""
+    """A transaction that needs no locking, because it takes no simulated time."""
 
     connection = None
 

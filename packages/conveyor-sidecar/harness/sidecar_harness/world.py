@@ -1,4 +1,4 @@
-"""Virtual time and the order of what happens in it."""
+"""Virtual time and its event queue."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from zlib import crc32
 
 
 class World:
-    """A clock that jumps from one thing that happens to the next.
+    """A virtual clock that jumps from event to event.
 
     Attributes:
-        now_ms: Virtual time.
-        chance: The source of chance.
-        asides: Another one, for what must not change anything else in the world of a seed.
-        happened: Things that happened so far.
-        digest: Of all that was `say`d, in order: two runs of a seed have the same.
-        tale: The last things said, where the seed is replayed.
+        now_ms: The virtual time.
+        chance: The random source.
+        asides: A second random source, for choices that must not affect the rest of a seed.
+        happened: The number of events so far.
+        digest: A hash of all calls of `say`, which is equal for two runs of a seed.
+        tale: The most recent trace lines, when a seed is replayed.
     """
 
     def __init__(self, seed: int, tell: bool = False) -> None:
@@ -32,11 +32,11 @@ class World:
         self._numbers = count()
 
     def after(self, wait_ms: int, action: Callable[[], None]) -> None:
-        """Do `action` some time from now; what is due at one time happens in order."""
+        """Schedule `action` after a delay. Simultaneous events run in order."""
         heapq.heappush(self._queue, (self.now_ms + wait_ms, next(self._numbers), action))
 
     def step(self) -> bool:
-        """Let the next thing happen; False if nothing is left."""
+        """Run the next event, or return False if there is none."""
         if not self._queue:
             return False
         self.now_ms, _, action = heapq.heappop(self._queue)
@@ -45,11 +45,11 @@ class World:
         return True
 
     def odds(self, share: float) -> bool:
-        """True in `share` of all cases."""
+        """Return True with the probability `share`."""
         return self.chance.random() < share
 
     def say(self, text: str) -> None:
-        """Add to the tale of this world."""
+        """Add a line to the trace."""
         self.digest = crc32(text.encode(), crc32(str(self.now_ms).encode(), self.digest))
         if self._tell:
             print(f"{self.now_ms:>7} {text}")

@@ -1,5 +1,5 @@
-"""What the simulator plays: one module for each part, with `async def run(chance) -> int`.
+"""The simulator's scenarios: one module each, with `async def run(chance) -> int`.
 
-`run` lets simulated hosts work, die and freeze, raises `Violated` if a rule does not hold, and
-returns how much has happened. All chance is `chance`; all time is the loop's.
+`run` lets simulated hosts work, crash and freeze, raises `Violated` on a violation, and returns a
+measure of the work done. It must use only `chance` for randomness and the event loop for time.
 """

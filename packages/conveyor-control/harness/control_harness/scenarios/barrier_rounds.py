@@ -1,13 +1,12 @@
-"""Barriers among nodes that lose messages, freeze, restart and follow each other as leaders.
+"""Barrier rounds with message loss, frozen and restarted nodes, and leader changes.
 
-Each leader has a term, runs rounds until its time is over, and often goes on after that as if it
-led. The rules:
+Each leader runs rounds during its term, and often continues after it was deposed. Invariants:
 
-* A round that is reached was captured by all whom it needed, as this round and no other.
-* A node captures a round once, and none of a leader after it has heard of the next one.
-* Nobody hears both Commit and Abort of a round, nor a phase after its end.
-* Waiting for a round takes no longer than its limit, and a round in which one refuses ends at once.
-* When nothing fails, a round takes no longer than the slowest capture, however slow slots are.
+* A completed round was captured, as that round, by all required nodes.
+* A node captures a round once, and never one from a leader that it knows is deposed.
+* No node sees both Commit and Abort of a round, or a phase after the round's end.
+* Waiting for a round respects its timeout, and a rejection ends the round immediately.
+* Without faults, a round takes no longer than the slowest capture, however slow the slots are.
 """
 
 from __future__ import annotations
@@ -153,7 +152,7 @@ class _Node:
         await barriers.ack(BarrierAck.to(said, error))
 
     async def lead(self, term: int, until: float) -> None:
-        """Lead rounds until it is over, or another leader is heard of."""
+        """Lead rounds until the term ends or another leader appears."""
         with suppress(Fenced):
             while self.world.now() < until:
                 with suppress(BarrierRefused, ClusterError):
@@ -163,7 +162,7 @@ class _Node:
     async def _round(self, term: int) -> float:
         """Run one round and return how long it took to be reached."""
         world, barriers = self.world, self.barriers
-        epoch = len(world.begun) // 2 + 1  # Epochs are begun again, in another attempt.
+        epoch = len(world.begun) // 2 + 1  # Epochs are retried in a new attempt.
         attempt = 1 + len([known for known in world.begun if known.epoch == epoch])
         said = BarrierAnnouncement(epoch, epoch, Phase.Prepare, attempt=attempt, term=term)
         world.begun[said.round] = term
@@ -194,7 +193,7 @@ class _Node:
                 raise Violated("a round in which one refuses is not reached", detail)
 
     async def lead_well(self, term: int) -> None:
-        """Lead when nothing fails any more, but slots are slow."""
+        """Lead without faults but with slow slots."""
         for node in self.world.nodes:
             node.host.failures = 0.0
         for _ in range(5):

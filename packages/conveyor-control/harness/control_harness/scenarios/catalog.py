@@ -1,8 +1,8 @@
-"""Nodes create, change and drop objects at once, die, freeze, and come back with old files.
+"""Concurrent catalog changes while nodes crash, freeze and return with old files.
 
-Rules: what was saved is in the history; whoever changed an object had seen what it was; a starting
-node's configuration never changes or brings back anything; no node goes back to an earlier catalog;
-and in the end all nodes have created the same objects.
+Every saved change is in the history, and a node changes an object only after seeing its current
+definition. A starting node's configuration never changes or restores an object. No node reverts to
+an earlier catalog, and in the end all nodes have the same objects.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _NAMES = ("orders", "daily", "report")
 
 
 class _History:
-    """All that was ever written, read as it comes, because old changes are deleted."""
+    """All changes ever written, read continuously because old ones are deleted."""
 
     def __init__(self) -> None:
         self.store = MemoryStore()
@@ -32,14 +32,14 @@ class _History:
         self._number = 0
 
     async def read_on(self) -> None:
-        """Read what is new."""
+        """Read the new changes."""
         while body := await self.store.read(f"{CATALOG}/v{self._number + 1:016}.json"):
             self._number += 1
             for name, ddl in CatalogChange.from_json(self._number, body).changes.items():
                 self.definitions.setdefault(name, []).append(ddl)
 
     async def check(self, name: str, ddl: str, before: str | None) -> None:
-        """Somebody who knew `name` as `before` was told that it is saved as `ddl`."""
+        """Check a successful change of `name` from `before` to `ddl`."""
         await self.read_on()
         written = self.definitions.get(name, [])
         if written.count(ddl) != 1:

@@ -1,15 +1,14 @@
-"""Checkpoints with sinks that commit in two phases, while leaders and participants die and freeze.
+"""Checkpoints with two-phase sinks, while leaders and participants crash and freeze.
 
-Each leader takes over, restores the newest committed epoch, and begins new ones until another one
-follows; it may be frozen at any step and go on as if nothing had happened. Participants keep what
-they have prepared when they die. The rules:
+Each leader takes over, restores the latest committed epoch, and starts new ones until it is
+replaced. It may freeze at any step and resume unaware. Prepared data survives a participant's
+crash. Invariants:
 
-* An epoch ends in one way, at every sink and for everybody who asks, also years later.
-* Whoever asks after somebody was told is told the same.
-* No epoch is begun twice.
-* What a new leader has restored stays the newest: nothing older than its own epochs is committed
-  after it has begun.
-* When the failures end, every sink has done what was decided.
+* An epoch has one permanent outcome, for every sink and every query.
+* Once any node has learned an outcome, later queries return it.
+* No epoch starts twice.
+* After a new leader has restored an epoch, no earlier leader's epoch commits.
+* After the faults end, every sink has applied the decisions.
 """
 
 from __future__ import annotations
@@ -64,7 +63,7 @@ class _World:
         self.chance = chance
         self.store = LaggingLists(MemoryStore(), chance, lag=5)
         self.begun: set[int] = set()
-        self.seen: dict[int, bool] = {}  # what somebody was told: epoch → committed
+        self.seen: dict[int, bool] = {}  # The reported outcomes: epoch → committed.
         self.restored: list[tuple[int, int]] = []  # by each leader, and the first epoch after it
 
     def host(self) -> SimulatedHost:
@@ -77,7 +76,7 @@ class _World:
         )
 
     def told(self, epoch: int, committed: bool) -> None:
-        """Somebody was told what became of an epoch, and acts on it."""
+        """Record an outcome that a node has learned and acts on."""
         if self.seen.setdefault(epoch, committed) is not committed:
             raise Violated("an epoch ends in one way", f"epoch {epoch} is both")
         for restored, first in self.restored:
@@ -121,7 +120,7 @@ class _Participant:
                 self.host.spawn(self._finish(self.host, epoch))
 
     async def prepare(self, epoch: int) -> None:
-        """Prepare the sink; from here on only the decision tells what to do."""
+        """Prepare the sink, which must then wait for the decision."""
         host = self.host
         await host.step()
         if host.dead:
@@ -131,7 +130,7 @@ class _Participant:
             host.spawn(self._finish(host, epoch))
 
     async def ask(self) -> None:
-        """Ask for an epoch; what anybody was told before the question is the answer."""
+        """Query an epoch and check the result against earlier reports."""
         epoch = self.world.chance.choice(sorted(self.world.seen) or [1])
         known = self.world.seen.get(epoch)
         with suppress(ClusterError):
@@ -202,7 +201,7 @@ async def _trouble(world: _World, participants: list[_Participant]) -> None:
             continue
         host = unlucky.host
         if world.chance.random() < 0.5:
-            host.failures = 1.0  # its way to the store is cut
+            host.failures = 1.0  # The host cannot reach the store.
             await asyncio.sleep(world.chance.random() * 15)
             host.failures = 0.05
             continue

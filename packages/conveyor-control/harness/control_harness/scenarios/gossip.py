@@ -1,8 +1,8 @@
-"""A cluster gossips while packets get lost, cuts come and heal, and nodes restart.
+"""Gossip with packet loss, partitions and restarts.
 
-The rules: nobody holds a value whose replacement or end it must have been told; nobody goes back to
-an older life of a node; in the end all that live know each other as alive, with the same values,
-and remember nobody else.
+No node holds a value that it must know to be replaced or deleted, or reverts to an older
+incarnation of a peer. In the end, all live nodes see each other as alive with the same values, and
+have forgotten all others.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class Cluster:
         self.record(me)
 
     def write(self) -> None:
-        """Let somebody write or delete something; some values fill half a packet."""
+        """Write or delete a value on a random node. Some values fill half a packet."""
         node = self.running[self.chance.choice(list(self.running))]
         self._count += 1
         value = f"{self._count}" + "." * self.chance.choice([1, 10, 600])
@@ -73,13 +73,13 @@ class Cluster:
         self.record(node.gossip.me)
 
     def record(self, me: KnownNode) -> None:
-        """Remember what a node says now."""
+        """Record a node's current values."""
         written = self.written.setdefault((me.node_id, me.generation), {})
         for key, value, version in me.values.entries.values():
             written.setdefault(key, {})[version] = value
 
     def check(self) -> None:
-        """Compare what everybody knows with what was written."""
+        """Compare each node's view with what was written."""
         for node in self.running.values():
             self.record(node.gossip.me)
         for observer, node in self.running.items():
@@ -90,7 +90,7 @@ class Cluster:
             raise Violated("a message fits into a packet", f"{self.network.largest_packet} bytes")
 
     def _check_life(self, observer: int, known: KnownNode) -> None:
-        """A lower generation is no older life if it began later, and the last one is forgotten."""
+        """Check the incarnation; a later one may be lower if the last was forgotten."""
         now = (known.node_id, known.generation)
         before = self._newest.get((observer, known.node_id), now)
         if now < before:
@@ -111,7 +111,7 @@ class Cluster:
                 raise Violated("no replaced or deleted value is known", where)
 
     def problem(self) -> str:
-        """Return what is not yet as it has to be in the end."""
+        """Return how the cluster differs from its expected final state."""
         for observer, node in self.running.items():
             alive = {m.node_id for m in node.members.value if m.state is NodeState.ACTIVE}
             if alive != self.running.keys() - {observer}:
@@ -122,7 +122,7 @@ class Cluster:
         return ""
 
     def remembered(self) -> set[int]:
-        """Return the dead that somebody remembers."""
+        """Return the dead nodes that are still known to a live node."""
         known = {who for node in self.running.values() for who in node.gossip.nodes}
         return known - self.running.keys()
 
@@ -158,7 +158,7 @@ async def run(chance: random.Random) -> int:
 
 
 async def _trouble(cluster: Cluster) -> None:
-    """Let one thing go wrong, or heal."""
+    """Inject or heal one fault."""
     chance, hosts = cluster.chance, [f"host-{who}" for who in range(1, cluster.size + 1)]
     half = chance.sample(hosts, chance.randrange(1, cluster.size))
     rest = [host for host in hosts if host not in half]
@@ -190,7 +190,7 @@ async def _live(cluster: Cluster, seconds: int) -> None:
 async def _settle(cluster: Cluster, seconds: int) -> None:
     """Wait until all agree."""
     for _ in range(seconds):
-        with suppress(KeyError):  # somebody is not known yet
+        with suppress(KeyError):  # A node is not known yet.
             if not cluster.problem():
                 return
         await asyncio.sleep(1)

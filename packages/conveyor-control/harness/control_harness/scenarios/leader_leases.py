@@ -1,9 +1,9 @@
-"""Processes with wrong clocks want to lead and to write, while they freeze, die and are cut off.
+"""Leader leases with skewed clocks and with frozen, crashed and partitioned processes.
 
-Some start with the ID of a running process, and some right after the leases were deleted.
+Some processes start with the ID of a running process, and some right after the leases were deleted.
 
-The rules: no two believe at one moment that they lead; no two have one token; along a register that
-only leaders write, the tokens never fall; and when all is well again, somebody leads.
+No two processes consider themselves leader at once or share a token. The tokens in a fenced
+register never decrease. After the faults end, there is a leader.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _CONFIG = LeaderLeaseConfig()
 
 
 class _LateLists(MemoryStore):
-    """A store whose lists show what was there a moment ago, and which tells of no changes."""
+    """A store with stale listings and no change notifications."""
 
     def __init__(self, chance: random.Random) -> None:
         super().__init__()
@@ -48,7 +48,7 @@ class _LateLists(MemoryStore):
 
 
 class _Clock(LoopClock):
-    """The clock of one machine: hours wrong, and too fast or too slow."""
+    """A machine's clock, which is hours off and drifts."""
 
     def __init__(self, chance: random.Random) -> None:
         super().__init__(skew_ms=chance.randint(-10_000_000, 10_000_000))
@@ -59,7 +59,7 @@ class _Clock(LoopClock):
 
 
 class _Process:
-    """One that takes part, and writes once it leads; it never notices that it leads no longer."""
+    """A candidate that keeps writing once elected, even after losing its lease."""
 
     def __init__(self, world: _World, node: int) -> None:
         chance = world.chance
@@ -91,7 +91,7 @@ class _Process:
                     self.world.written[await register.write(token, b"")] = token
         finally:
             taking_part.cancel()
-        await taking_part  # which has failed
+        await taking_part  # Raises its error.
 
 
 class _World:
@@ -106,7 +106,7 @@ class _World:
         self.processes = [_Process(self, node) for node in range(1, 5)]
 
     async def live(self, seconds: float) -> bool:
-        """Let time pass; return whether somebody leads in the end."""
+        """Advance time and return whether there is a leader at the end."""
         leaders: list[_Process] = []
         for _ in range(int(seconds * 10)):
             await asyncio.sleep(0.1)
@@ -119,7 +119,7 @@ class _World:
         return bool(leaders)
 
     async def happen(self) -> None:
-        """Let something befall a process, most often the one that leads."""
+        """Inject a fault into a process, usually the leader."""
         chance = self.chance
         leaders = [process for process in self.processes if process.leads]
         victim = chance.choice(leaders * 4 + self.processes)

@@ -1,12 +1,12 @@
-"""Readers merge a table of many nodes, while its parts move, and nodes are slow, break off and die.
+"""Multi-node scans while partitions move and nodes are slow, disconnect or die.
 
-Each node, and each reader, learns of a new assignment in its own time. The rules:
+Each node and reader learns of a new assignment after its own delay. Invariants:
 
-* A scan that ends without an error has every row once, up to its limit; a partial one lacks only
-  rows of nodes that it names, and has none twice.
-* No more nodes are read at a time than may be, and nothing is read ahead but one batch of each.
-* When a scan is over, however it ended, nothing goes on reading on any node.
-* Opening takes no longer than nodes may take to agree, and the time of their answers.
+* A successful scan returns every row once, up to its limit. A partial scan has no duplicates and
+lacks only the rows of the nodes that it names.
+* Concurrency stays within its limit, and at most one batch per node is read ahead.
+* After a scan finishes or fails, no node keeps reading.
+* Opening a scan takes no longer than assignment convergence plus the response times.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class _Node:
         self.reading: set[_Stream] = set()
 
     async def open(self, wanted: int | None) -> _Stream:
-        """Answer as a node does that is asked for an assignment version."""
+        """Respond to a request for an assignment version."""
         with self.cluster.busy():
             await self.cluster.answer()
             if self.down:
@@ -123,16 +123,16 @@ class _Cluster:
         return _Busy(self)
 
     async def answer(self) -> None:
-        """Take the time that an answer takes."""
+        """Wait for the duration of a response."""
         await asyncio.sleep(self.chance.random() * _ANSWER_SECONDS)
 
     def sources(self) -> Mapping[str, Open]:
-        """Return who has rows, as far as the reader knows."""
+        """Return the nodes that have rows, according to the reader's assignment."""
         owners = sorted(set(self.assignments[self.known]))
         return {f"node {number}": partial(_open, self.nodes[number]) for number in owners}
 
     async def live(self) -> None:
-        """Move parts, let some learn of it late, and let nodes be away for a while."""
+        """Move partitions, delay some updates, and take nodes down temporarily."""
         while True:
             await asyncio.sleep(self.chance.random() * 12)
             if self.chance.random() < 0.3:

@@ -1,6 +1,6 @@
-"""Ten processes count up together in a row of objects, in steps of one, while they die and freeze.
+"""Ten processes increment a sequence of numbered objects while they crash and freeze.
 
-The rule: no number is counted twice, whoever slept through whatever was deleted meanwhile.
+No number may be counted twice, even by a process that was frozen while objects were deleted.
 """
 
 from __future__ import annotations

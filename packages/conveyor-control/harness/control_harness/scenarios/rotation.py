@@ -1,8 +1,8 @@
-"""Vnodes count inputs, while their owners come, leave, die and freeze, and leaders change.
+"""Vnodes count inputs while owners join, leave, crash and freeze, and leaders change.
 
-Rules: whoever takes over goes on exactly where the last owner has stopped, unless something has
-crashed; a node that leaves is told to go only when others have what it had; and when all is quiet
-again, each vnode is served by one node, and the shares are even.
+Unless a crash occurred, a new owner resumes exactly where the previous one stopped. A departing
+node is released only after others have its vnodes. After the faults end, each vnode has one owner
+and the load is balanced.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class _Sink:
         self.written: Counter[int] = Counter()
         self.sealed: Counter[int] = Counter()
         self.crashed: dict[int, int] = {}
-        """Vnodes whose inputs may come again, from which term on."""
+        """The vnodes whose inputs may be redelivered, and from which term."""
         self._terms: Counter[int] = Counter()
         self._sealed_by = (0, 0)
 
@@ -87,7 +87,7 @@ class _Node:
             self.host.spawn(work)
 
     async def adopt(self, vnodes: Mapping[int, int]) -> Collection[int]:
-        """Bring back what the last checkpoint has; now and then it cannot be read."""
+        """Restore the last checkpoint, which is sometimes unreadable."""
         await self.host.step()
         readable = {v: term for v, term in vnodes.items() if self._cluster.chance.random() < 0.9}
         self.counts |= {vnode: self._cluster.sink.sealed[vnode] for vnode in readable}
@@ -104,13 +104,13 @@ class _Node:
         await self.host.step()
 
     async def release(self, vnodes: Collection[int]) -> None:
-        """Forget."""
+        """Discard the vnodes."""
         for vnode in vnodes:
             self.counts.pop(vnode, None)
         await self.host.step()
 
     async def leave(self) -> None:
-        """Drain, and go when told to."""
+        """Drain, and exit when released."""
         self.state = NodeState.DRAINING
         await self.ownership.released()
         left = {v for v, term in self.terms.items() if self._cluster.adopted[v] <= term}
@@ -121,7 +121,7 @@ class _Node:
 
     @property
     def silent(self) -> float:
-        """For how many seconds nobody has heard of it."""
+        """The seconds since any node heard from this one."""
         return asyncio.get_running_loop().time() - self._cluster.heard[self.node_id]
 
     async def take(self) -> None:
@@ -167,14 +167,14 @@ class _Cluster:
         self.adopted: dict[int, int] = {}
         self.heard: dict[NodeId, float] = {}
         self.absent: dict[NodeId, float] = {}
-        """When somebody was last missed for long."""
+        """When a node was last unresponsive for a long time."""
         self.tasks: list[asyncio.Task[None]] = []
         self._snapshots = AssignmentSnapshotStore(self.store, clock=LoopClock())
         self._noted = AssignmentSnapshot.empty()
         self._token = 0
 
     def members(self) -> list[NodeInfo]:
-        """Return who is there, as gossip would know after some seconds."""
+        """Return the members as gossip would report them a few seconds late."""
         return [
             NodeInfo(node.node_id, state=node.state if node.silent < 3 else NodeState.SUSPECTED)
             for node in self.nodes.values()
@@ -182,7 +182,7 @@ class _Cluster:
         ]
 
     def hear(self, node_id: NodeId) -> None:
-        """Note that a node is there."""
+        """Record that a node is alive."""
         now = asyncio.get_running_loop().time()
         if now - self.heard.get(node_id, now) > _LIMITS.gone_seconds:
             self.absent[node_id] = now
@@ -209,7 +209,7 @@ class _Cluster:
         self.tokens[self.chance.choice(self.running())] = self._token
 
     def running(self) -> list[NodeId]:
-        """Return who is there, and wants to stay."""
+        """Return the live nodes that are not leaving."""
         return [n.node_id for n in self.nodes.values() if n.silent < 1 and n.state == "active"]
 
     async def _depose(self, node_id: NodeId, token: int) -> None:
@@ -233,7 +233,7 @@ class _Cluster:
                     raise Violated("who is there is asked first", f"node {owner}, vnode {vnode}")
 
     async def trouble(self) -> None:
-        """Let something happen."""
+        """Inject one random event."""
         node_id = self.chance.choice(self.running())
         node = self.nodes[node_id]
         what = self.chance.choice(["elect", "elect", "freeze", "kill", "leave", "join"])
@@ -253,7 +253,7 @@ class _Cluster:
             self.start(NodeId(len(self.nodes) + 1))
 
     async def check_quiet(self) -> None:
-        """Nothing has happened for a while: all must be as it should."""
+        """Check the final state after a period without faults."""
         newest = await self._snapshots.load()
         assert newest is not None
         if newest.draining:

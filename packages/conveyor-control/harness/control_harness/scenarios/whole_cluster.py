@@ -1,16 +1,15 @@
-"""A cluster that uses all parts loses processes, connections and the store, for all parts at once.
+"""A cluster that uses all components, with process, network and store faults.
 
-Its nodes gossip, have a leader by a lease, own vnodes, take checkpoints, and create the objects of
-a catalog. What befalls a node befalls all of that: who is cut off neither gossips nor answers
-barriers, and may not reach the store; writes that have failed take effect later, and lists are
-behind. The rules:
+The nodes gossip, elect a leader by lease, own vnodes, take checkpoints and create catalog objects.
+A fault affects all components of a node: a partitioned node neither gossips nor acknowledges
+barriers, and may lose the store. Failed writes may take effect later, and listings are stale.
+Invariants:
 
-* Each committed checkpoint has every vnode once, and each input is in exactly one of them, whoever
-  has owned it and led.
-* An epoch ends in one way for all who were in it.
-* Who takes work over finds all objects with which it was counted.
-* When all is well again, checkpoints go on, each vnode is served by one node, and all know each
-  other, the leader and the same objects.
+* Each committed checkpoint has every vnode once, and each input is in exactly one checkpoint.
+* All participants of an epoch see the same outcome.
+* A node that takes over work finds all catalog objects that the work used.
+* After the faults end, checkpoints continue, each vnode has one owner, and all nodes agree on the
+members, the leader and the catalog.
 """
 
 from __future__ import annotations
@@ -54,7 +53,7 @@ _NODES_MAX = 5
 
 
 class _Store(LaggingLists):
-    """Lists of the control plane's objects are behind; those of checkpoints are not."""
+    """A store whose listings are stale, except for checkpoints."""
 
     async def list(self, prefix: str) -> builtins.list[str]:
         if prefix.startswith(PARTS):
@@ -63,7 +62,7 @@ class _Store(LaggingLists):
 
 
 class _HostNetwork:
-    """The network as one process has it: while that is frozen or dead, nothing comes or goes."""
+    """One process's network, which passes nothing while the process is frozen or dead."""
 
     def __init__(self, network: SimulatedNetwork, host: SimulatedHost) -> None:
         self._network = network
@@ -86,7 +85,7 @@ class _HostNetwork:
 
 
 class _Process:
-    """One life of a node."""
+    """One run of a node, from its start to its death."""
 
     def __init__(self, cluster: _Cluster, node: NodeId) -> None:
         chance = cluster.chance
@@ -148,7 +147,7 @@ class _Cluster:
         ]
 
     async def is_committed(self, epoch: int) -> bool:
-        """Return what the store says in the end; it must be what all were told."""
+        """Return an epoch's stored outcome, and check it against all reports."""
         decisions = CheckpointDecisionStore(
             self.store,
             clock=LoopClock(),
@@ -161,7 +160,7 @@ class _Cluster:
         return committed
 
     async def live(self, seconds: float) -> None:
-        """Let time pass, and hear what the nodes have found out."""
+        """Advance time and collect the violations that nodes have found."""
         for _ in range(int(seconds) + 1):
             await asyncio.sleep(1)
             for process in self.processes.values():
@@ -171,7 +170,7 @@ class _Cluster:
                     raise process.node.violated
 
     async def trouble(self) -> None:
-        """Let one thing happen to all parts of some nodes."""
+        """Inject one fault into all components of some nodes."""
         chance = self.chance
         process = chance.choice(self.staying())
         leaders = [one for one in self.staying() if one.node.controller.is_leader()]
@@ -218,7 +217,7 @@ class _Cluster:
         self.mend_store()
 
     def mend_store(self) -> None:
-        """Let all reach the store as well as they usually do."""
+        """Restore normal store access for all nodes."""
         for process in self.processes.values():
             process.host.failures, process.host.delay = self.failures, 0.02
 
@@ -232,7 +231,7 @@ class _Cluster:
             await store.put(CatalogManifestEntry(name, f"definition {self.objects}"))
 
     async def check_well(self) -> None:
-        """Nothing has happened for a while: all must be as it should."""
+        """Check the final state after a period without faults."""
         here = {process.node.node: process.node for process in self.staying()}
         served = Counter(v for node in here.values() for v in node.ownership.served.value.vnodes)
         if served != Counter(range(_SETTINGS.vnodes)):
