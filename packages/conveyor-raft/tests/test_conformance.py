@@ -56,7 +56,7 @@ class Greedy(MemoryLogStorage):
 
 
 class Open(MemoryLogStorage):
-    """Lets everybody in."""
+    """A storage that any node can open, even while it is in use."""
 
     async def open(self, node_id: int) -> Stored:
         self._open, self._node_id = False, None
@@ -64,7 +64,7 @@ class Open(MemoryLogStorage):
 
 
 class Backwards(MemoryLogStorage):
-    """Takes any snapshot for the newest."""
+    """A storage that accepts an older snapshot as the newest."""
 
     async def write(self, write: Write) -> None:
         if write.snapshot is not None:
@@ -74,27 +74,27 @@ class Backwards(MemoryLogStorage):
 
 @pytest.mark.parametrize("kind", [Forgetful, Voteless, Uncut, Greedy, Open, Backwards])
 async def test_a_storage_that_breaks_a_promise_is_found(kind: type[MemoryLogStorage]) -> None:
-    """And the words say which one."""
+    """The error names the guarantee that the storage broke."""
     places: dict[str, LogStorage] = {}
     with pytest.raises(NotKept, match=r"promised|instead of|not refused"):
         await check_storage(lambda name: places.setdefault(name, kind()))
 
 
 async def test_a_storage_that_keeps_them_passes() -> None:
-    """All checks in a row, each in places of its own."""
+    """A correct storage passes all checks, each in its own location."""
     places: dict[str, LogStorage] = {}
     await check_storage(lambda name: places.setdefault(name, MemoryLogStorage()))
 
 
 class Traceless(MemoryTransport):
-    """Loses the traces."""
+    """A transport that drops the traces."""
 
     def send(self, message: Message, traces: Sequence[EntryTrace] = ()) -> None:
         super().send(message)
 
 
 class Loud(MemoryTransport):
-    """Raises for whom it does not know."""
+    """A transport that raises for an unknown recipient."""
 
     def send(self, message: Message, traces: Sequence[EntryTrace] = ()) -> None:
         if message.to not in self._addresses:
@@ -104,20 +104,19 @@ class Loud(MemoryTransport):
 
 @pytest.mark.parametrize("kind", [Traceless, Loud])
 async def test_a_transport_that_breaks_a_promise_is_found(kind: type[MemoryTransport]) -> None:
-    """In its own words, or in the kit's."""
+    """A faulty transport fails with its own error or with the kit's."""
     network, numbers = MemoryNetwork(), itertools.count()
     with pytest.raises((NotKept, KeyError)):
         await check_transport(lambda address: kind(network, address or f"m:{next(numbers)}"))
 
 
 async def test_a_transport_that_keeps_them_passes() -> None:
-    """All checks in a row."""
     network, numbers = MemoryNetwork(), itertools.count()
     await check_transport(lambda address: MemoryTransport(network, address or f"m:{next(numbers)}"))
 
 
 class Names:
-    """A good one: remembers names, refuses one that it knows."""
+    """A correct machine that stores names and rejects duplicates."""
 
     def __init__(self) -> None:
         self.state: list[str] = []
@@ -136,7 +135,7 @@ class Names:
 
 
 class Chance(Names):
-    """Its results differ from machine to machine."""
+    """A machine whose results are not deterministic."""
 
     counter = itertools.count()
 
@@ -146,7 +145,7 @@ class Chance(Names):
 
 
 class Hasty(Names):
-    """Changes something before it refuses."""
+    """A machine that changes its state before it rejects a command."""
 
     def apply(self, entry: Entry[str]) -> int:
         self.state.append(entry.command)
@@ -156,14 +155,14 @@ class Hasty(Names):
 
 
 class Adding(Names):
-    """Adds a snapshot to what it holds."""
+    """A machine that merges a snapshot into its state instead of replacing it."""
 
     def restore(self, data: bytes) -> None:
         self.state += data.decode().split(",") if data else []
 
 
 class Sharing(Names):
-    """Writes what it holds then, not what it held when it was asked."""
+    """A machine whose snapshot has the state at write time, not at request time."""
 
     def snapshot(self) -> Any:
         def write(file: BinaryIO) -> None:
@@ -173,7 +172,7 @@ class Sharing(Names):
 
 
 class Vague(Names):
-    """Gives results that nobody can write down."""
+    """A machine whose results cannot be serialized."""
 
     def apply(self, entry: Entry[str]) -> Any:
         super().apply(entry)
@@ -181,7 +180,7 @@ class Vague(Names):
 
 
 class Careless(Names):
-    """Its batches leave out the refusals."""
+    """A machine whose batch results omit the rejections."""
 
     def apply_batch(self, entries: Sequence[Entry[str]]) -> list[Any]:
         found = []
@@ -198,11 +197,11 @@ COMMANDS = ["ann", "bob", "ann", "cid", "dan", "bob", "eve"]
 
 @pytest.mark.parametrize("kind", [Chance, Hasty, Adding, Sharing, Vague, Careless])
 async def test_a_machine_that_breaks_a_promise_is_found(kind: type[Names]) -> None:
-    """And the words say where."""
+    """The error says which guarantee the machine broke."""
     with pytest.raises(NotKept, match=r"promised|not a plain value"):
         await check_machine(kind, COMMANDS)
 
 
 async def test_a_machine_that_keeps_them_passes() -> None:
-    """Three methods and a state, without any codec."""
+    """A machine with three methods and a state passes, without any codec."""
     await check_machine(Names, COMMANDS)

@@ -1,4 +1,4 @@
-"""An alarm rings once, at the last deadline that it was given."""
+"""A deadline timer fires once, at its most recently set deadline."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ pytestmark = pytest.mark.asyncio
 
 @pytest.mark.virtual_time
 async def test_a_deadline_that_moves_on_needs_no_other_timer() -> None:
-    """The timer that runs looks again; a nearer deadline takes its place."""
+    """A later deadline reuses the running timer, and an earlier one replaces it."""
     loop, rung = asyncio.get_running_loop(), list[float]()
     alarm = DeadlineTimer(loop, lambda: rung.append(loop.time()))
     begin = loop.time()
@@ -34,7 +34,7 @@ async def test_a_deadline_that_moves_on_needs_no_other_timer() -> None:
 
 @pytest.mark.virtual_time
 async def test_what_was_taken_back_does_not_ring() -> None:
-    """Nor what was cancelled, which leaves no timer."""
+    """A cleared or cancelled deadline does not fire, and cancelling leaves no timer."""
     loop, rung = asyncio.get_running_loop(), list[float]()
     alarm = DeadlineTimer(loop, lambda: rung.append(loop.time()))
     alarm.set(loop.time() + 0.01)

@@ -1,4 +1,4 @@
-"""Whole nodes whose disks fill up, stall, or have lost something."""
+"""Whole nodes whose disks fill up, stall or lose data."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ ADDRESSES = {n: f"memory:{n}" for n in (1, 2, 3)}
 
 
 class HinderedStorage(MemoryLogStorage):
-    """Its writes find no room while `full` is set, and wait for as long as `stalled` is set."""
+    """A storage whose writes fail while `full` is set, and block while `flows` is clear."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -44,7 +44,7 @@ class HinderedStorage(MemoryLogStorage):
         self.flows.set()
 
     async def write(self, write: Write) -> None:
-        """Write, or not."""
+        """Write, unless the disk is stalled or full."""
         await self.flows.wait()
         if self.full:
             raise DiskFull("no space is left")
@@ -55,7 +55,7 @@ class HinderedStorage(MemoryLogStorage):
 async def cluster(
     make: Callable[[int], LogStorage], **settings: Any
 ) -> AsyncIterator[list[RaftNode]]:
-    """Three nodes in memory, with storages of the test's own."""
+    """Yield three in-memory nodes with the given storages."""
     network = MemoryNetwork()
     async with AsyncExitStack() as stack:
         nodes = []
@@ -82,7 +82,7 @@ async def until(condition: Callable[[], object]) -> None:
 
 @pytest.mark.parametrize("trouble", ["full", "stalled"])
 async def test_a_leader_that_cannot_write_hands_over(trouble: str) -> None:
-    """Others go on with what it knew; when its disk is well again, it has everything."""
+    """The other nodes continue without loss, and the old leader catches up after recovery."""
     storages = {n: HinderedStorage() for n in ADDRESSES}
     async with cluster(lambda n: storages[n], disk_stall_timeout_ms=100) as nodes:
         old = await wait_for_leader(nodes, 60)
@@ -107,7 +107,7 @@ async def test_a_leader_that_cannot_write_hands_over(trouble: str) -> None:
 
 
 async def test_a_full_disk_refuses_commands_and_goes_on_reading() -> None:
-    """A cluster of one has nobody to hand over to; it waits for room, and then goes on."""
+    """A single node with a full disk serves reads, and resumes writes when there is space."""
     storage = HinderedStorage()
     config = RaftConfig(node_id=1, disk_stall_timeout_ms=100)
     async with RaftNode(config, KeyValueStateMachine(), storage=storage) as node:
@@ -126,7 +126,7 @@ async def test_a_full_disk_refuses_commands_and_goes_on_reading() -> None:
 
 
 class ToldStorage(SQLiteLogStorage):
-    """Says when its suspicion is off the disk, which is after the node has said so."""
+    """A storage that signals when it has cleared its suspicion, after the node reports that."""
 
     trusted = False
 
@@ -137,7 +137,7 @@ class ToldStorage(SQLiteLogStorage):
 
 @pytest.mark.parametrize("damage", ["a row", "the database", "one vote file", "copied"])
 async def test_a_damaged_disk_recovers_from_the_others(tmp_path: Path, damage: str) -> None:
-    """It starts suspect, regains everything, and is then trusted, also by its own disk."""
+    """A damaged node starts as suspect, catches up, and then clears the suspicion on disk."""
     async with cluster(lambda n: SQLiteLogStorage(tmp_path / f"n{n}")) as nodes:
         leader = await wait_for_leader(nodes, 60)
         for n in range(20):
@@ -161,7 +161,7 @@ async def test_a_damaged_disk_recovers_from_the_others(tmp_path: Path, damage: s
 
 
 async def test_a_cluster_of_one_does_not_start_with_less_than_it_promised(tmp_path: Path) -> None:
-    """Nobody could give it back; a mere copy may start."""
+    """A single node starts from a copied directory, but not after data loss."""
     config = RaftConfig(node_id=1, data_dir=tmp_path / "n3")
     async with RaftNode(config, KeyValueStateMachine()) as node:
         for n in range(10):
@@ -177,7 +177,7 @@ async def test_a_cluster_of_one_does_not_start_with_less_than_it_promised(tmp_pa
 
 
 async def test_a_cluster_whose_disks_were_all_copied_goes_on_if_told_so(tmp_path: Path) -> None:
-    """By itself nobody would vote; the operator knows that the originals are gone."""
+    """If all disks were copied, no node votes until `accept_copied_data` is set."""
     async with cluster(lambda n: SQLiteLogStorage(tmp_path / f"n{n}")) as nodes:
         leader = await wait_for_leader(nodes, 60)
         await leader.propose(put("a", b"1"))

@@ -1,4 +1,4 @@
-"""The order of effects: what may leave at once, and what waits for the disk."""
+"""The order of effects: which messages are sent at once, and which wait for the disk."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ IDENTITY = Identity(ClusterId(b"c"), NodeId(1), Incarnation(b"i"))
 
 
 class Recording(MemoryTransport):
-    """Remembers the terms of what would be sent."""
+    """A transport that records the terms of the messages sent."""
 
     def __init__(self) -> None:
         super().__init__(MemoryNetwork(), "a")
@@ -34,7 +34,7 @@ class Recording(MemoryTransport):
 
 
 class Gated(MemoryLogStorage):
-    """Every write waits for its permission."""
+    """A storage whose writes each wait for a permit."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -52,7 +52,7 @@ def message(term: int) -> Message:
 
 
 def make(transport: Recording, storage: MemoryLogStorage) -> Driver:
-    """Return a driver whose next turn never comes, so its core hears of no write made up here."""
+    """Return a driver that runs no turn, so its core never sees the test's fake writes."""
     members = (Member(NodeId(1), "a"), Member(NodeId(2), "b"), Member(NodeId(3), "c"))
     driver = Driver(
         RaftConfig(node_id=1, election_timeout_min_ms=60_000, election_timeout_max_ms=90_000),
@@ -69,7 +69,7 @@ def make(transport: Recording, storage: MemoryLogStorage) -> Driver:
 
 
 async def test_what_waits_for_a_write_leaves_when_it_is_durable() -> None:
-    """At once, after the write, and after a write that is not even handed out: in this order."""
+    """Each message is sent only after its write is durable, even if not yet submitted."""
     transport, storage = Recording(), Gated()
     driver = make(transport, storage)
     lane = asyncio.create_task(driver._lane.run())
@@ -96,7 +96,7 @@ async def test_what_waits_for_a_write_leaves_when_it_is_durable() -> None:
 
 
 async def test_a_message_for_a_write_that_has_just_ended_does_not_wait() -> None:
-    """The core may not have heard of the end yet when it names the write."""
+    """The core may name a write that has already completed, and its message is then sent."""
     transport = Recording()
     driver = make(transport, MemoryLogStorage())
     driver._written(5)
@@ -107,7 +107,7 @@ async def test_a_message_for_a_write_that_has_just_ended_does_not_wait() -> None
 
 
 async def test_a_peer_that_answers_while_it_is_spoken_to_is_heard_after_the_turn() -> None:
-    """As one does that lives in the same process."""
+    """A synchronous response, as from an in-process peer, is handled after the current turn."""
     heard: list[int] = []
 
     class Prompt(Recording):

@@ -1,4 +1,4 @@
-"""Every error says whether the same call may be made again, and all of them have one root."""
+"""Every error says whether a retry is safe, and all errors share one base class."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ SAFE = {
     "InvariantViolation": False,
     "NodeStopped": False,
 }
-"""What somebody who has proposed or read something gets to see."""
+"""The errors that a proposal or a read can raise, and whether a retry is safe."""
 
 
 def kinds() -> dict[str, type[RaftError]]:
@@ -38,12 +38,12 @@ def kinds() -> dict[str, type[RaftError]]:
 
 
 def test_trying_again_is_safe_where_nothing_can_have_happened() -> None:
-    """`retry_safe`, by class: programs decide by it."""
+    """Each error class has the expected `retry_safe`, which programs rely on."""
     assert {name: kinds()[name].retry_safe for name in SAFE} == SAFE
 
 
 def test_whoever_names_an_error_can_import_it_from_the_root() -> None:
-    """And each has words of its own."""
+    """Every error is exported from the package root, and has its own docstring."""
     for name, kind in kinds().items():
         assert getattr(conveyor_raft, name) is kind
         assert name in conveyor_raft.__all__

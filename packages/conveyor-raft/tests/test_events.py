@@ -16,7 +16,7 @@ from conveyor_raft.testing.cluster import memory_cluster, wait_for_leader
 
 
 def test_codes_are_unique_and_grouped() -> None:
-    """No code stands for two things, and each is a letter and four digits."""
+    """Codes are unique and sorted, and each is `E` followed by four digits."""
     codes = [event.code for event in RaftEvent]
     assert len(set(codes)) == len(codes)
     assert codes == sorted(codes)
@@ -24,7 +24,7 @@ def test_codes_are_unique_and_grouped() -> None:
 
 
 def test_an_event_is_one_log_record_with_its_fields(caplog: pytest.LogCaptureFixture) -> None:
-    """People read the line, programs the attributes."""
+    """An event is logged as a readable message with structured attributes."""
     log = EventLog(7)
     with caplog.at_level(logging.INFO, logger="conveyor_raft"):
         log.tell(RaftEvent.FOLLOWS, leader=3, term=9)
@@ -36,7 +36,7 @@ def test_an_event_is_one_log_record_with_its_fields(caplog: pytest.LogCaptureFix
 
 
 def test_every_sentence_can_be_said() -> None:
-    """A sentence with its own fields is a sentence."""
+    """Every event's template formats with its own fields."""
     log = EventLog(1)
     for event in RaftEvent:
         fields = [name for _, name, _, _ in string.Formatter().parse(event.template) if name]
@@ -46,7 +46,7 @@ def test_every_sentence_can_be_said() -> None:
 
 @pytest.mark.asyncio
 async def test_a_slow_listener_sees_the_gap() -> None:
-    """What is kept is bounded; the sequence numbers say how much is missing."""
+    """The event buffer is bounded, and sequence numbers show how many events were missed."""
     log = EventLog(1)
     listener = log.follow()
     log.tell(RaftEvent.NODE_STARTED, address="a")
@@ -60,7 +60,7 @@ async def test_a_slow_listener_sees_the_gap() -> None:
 
 @pytest.mark.asyncio
 async def test_a_listener_hears_what_happens_and_ends_with_the_node() -> None:
-    """Starts, elections and the end of a node reach whoever follows it."""
+    """A listener receives start, election and stop events, and ends with the node."""
     async with memory_cluster(3, KeyValueStateMachine) as nodes:
         leader = await wait_for_leader(nodes)
         heard: list[RaftEvent] = []
@@ -78,7 +78,7 @@ async def test_a_listener_hears_what_happens_and_ends_with_the_node() -> None:
 
 
 def test_every_event_is_told_somewhere() -> None:
-    """The table promises nothing that never happens."""
+    """Every defined event is emitted somewhere in the source."""
     sources = Path(conveyor_raft.__file__).parent.rglob("*.py")
     text = "".join(path.read_text() for path in sources)
     assert [event for event in RaftEvent if f"RaftEvent.{event.name}" not in text] == []

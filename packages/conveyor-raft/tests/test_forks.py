@@ -1,4 +1,4 @@
-"""A node beside forked workers: what it held is free when it ends, or is killed."""
+"""A node's port and directory are released when it exits, despite forked workers."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ asyncio.run(once())
 def test_a_node_starts_again_while_workers_of_its_killed_process_live(
     kind: str, tmp_path: Path
 ) -> None:
-    """On the same directory and port; the worker is still there when it has started."""
+    """A node restarts on the same directory and port while the old worker is still running."""
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
         port = str(free.getsockname()[1])
@@ -65,7 +65,7 @@ def test_a_node_starts_again_while_workers_of_its_killed_process_live(
                 [*program, "well"], cwd=tmp_path, timeout=60, check=False
             ).returncode:
                 assert time.monotonic() < deadline
-            os.killpg(first.pid, 0)  # The worker is there.
+            os.killpg(first.pid, 0)  # The worker is still running.
         finally:
             os.killpg(first.pid, signal.SIGKILL)
 

@@ -1,4 +1,4 @@
-"""Forming a cluster: never from a part of the nodes, and with one first entry everywhere."""
+"""Cluster formation needs all nodes, and gives them all the same first entry."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def card(node_id: int, incarnation: bytes = b"", address: str = "") -> Member:
 
 
 class Node:
-    """One process with its disk: it forms, restarts, and answers as it would over the wire."""
+    """A simulated node with a disk, which forms, restarts and responds to peers."""
 
     def __init__(self, own: Member, peers: list[str]) -> None:
         self.own = own
@@ -73,7 +73,7 @@ def run_round(nodes: dict[str, Node]) -> None:
 
 
 def test_three_empty_nodes_form_one_cluster_with_one_roster() -> None:
-    """All decide for the same cluster id and the same members, own address in the list or not."""
+    """All nodes decide on the same cluster ID and members."""
     nodes = cluster(3)
     for _ in range(4):
         run_round(nodes)
@@ -86,14 +86,14 @@ def test_three_empty_nodes_form_one_cluster_with_one_roster() -> None:
 
 
 def test_a_node_without_peers_is_a_cluster_of_one() -> None:
-    """Nobody to wait for: certain at once."""
+    """A node without peers forms a cluster immediately."""
     verdict = Formation(card(7), b"boot", {}).verdict()
     assert verdict is not None
     assert verdict.roster == (card(7),)
 
 
 def test_a_part_of_the_nodes_never_forms() -> None:
-    """With one of three silent for ever, nobody decides, and everybody says for whom he waits."""
+    """If one of three nodes never responds, no node decides, and the status names that peer."""
     nodes = cluster(3)
     nodes["n3:1"].up = False
     for _ in range(20):
@@ -104,7 +104,7 @@ def test_a_part_of_the_nodes_never_forms() -> None:
 
 
 def test_nodes_that_list_different_peers_wait_and_say_so() -> None:
-    """B lists A alone, A lists B and C: neither may form its own idea of the cluster."""
+    """Nodes with different peer lists form no cluster, and report the difference."""
     nodes = {
         "n1:1": Node(card(1), ["n2:1", "n3:1"]),
         "n2:1": Node(card(2), ["n1:1"]),
@@ -119,7 +119,7 @@ def test_nodes_that_list_different_peers_wait_and_say_so() -> None:
 
 
 def test_a_late_node_joins_what_the_others_formed_with_it() -> None:
-    """Two have decided, the third crashed before: it joins, even when one of the two is gone."""
+    """A node that crashed before deciding joins, even if only one of the others is up."""
     nodes = cluster(3)
     first, third = nodes["n1:1"], nodes["n3:1"]
     third.decides = False
@@ -135,7 +135,7 @@ def test_a_late_node_joins_what_the_others_formed_with_it() -> None:
 
 
 def test_a_wiped_disk_is_refused_with_the_remedy() -> None:
-    """The id is known with another incarnation: that vote is lost, so the node must not return."""
+    """A wiped node has lost its vote, so it must not return under the same ID."""
     nodes = cluster(3)
     for _ in range(4):
         run_round(nodes)
@@ -145,7 +145,7 @@ def test_a_wiped_disk_is_refused_with_the_remedy() -> None:
 
 
 def test_a_stranger_is_refused() -> None:
-    """A new id among the peers of a formed cluster is told who the members are."""
+    """An unknown node is rejected with the list of members."""
     nodes = cluster(3)
     for _ in range(4):
         run_round(nodes)
@@ -155,7 +155,7 @@ def test_a_stranger_is_refused() -> None:
 
 
 def test_a_member_that_is_behind_does_not_refuse_who_was_just_added() -> None:
-    """Its list is old; another one's counts, and while that one is silent the node waits."""
+    """A stale member list does not reject a new node, which waits for a current member."""
     nodes = cluster(3)
     for _ in range(4):
         run_round(nodes)
@@ -176,14 +176,14 @@ def test_a_member_that_is_behind_does_not_refuse_who_was_just_added() -> None:
 
 
 def test_the_same_id_at_a_peer_is_refused() -> None:
-    """Two processes with one id would both vote as one voter."""
+    """Two nodes with one ID are rejected, because they would count as one voter."""
     nodes = {"n1:1": Node(card(1), ["x:1"]), "x:1": Node(card(1, b"other", "x:1"), ["n1:1"])}
     with pytest.raises(FormationError, match="also has the node ID 1"):
         ask(nodes["n1:1"], nodes, "x:1")
 
 
 def test_the_same_id_at_two_peers_is_refused() -> None:
-    """As above, seen by a third."""
+    """A third node detects two peers with the same ID."""
     nodes = {
         "n1:1": Node(card(1), ["x:1", "y:1"]),
         "x:1": Node(card(2, b"a", "x:1"), []),
@@ -196,14 +196,14 @@ def test_the_same_id_at_two_peers_is_refused() -> None:
 
 
 def test_an_expected_id_is_checked() -> None:
-    """Peers given with ids must be found under them."""
+    """A peer that is configured with an ID must have that ID."""
     formation = Formation(card(1), b"boot", {"n2:1": 3})
     with pytest.raises(FormationError, match="node 3 is expected at n2:1, but node 2"):
         formation.on_answer("n2:1", Answer(card(2), b"other"), formation.version)
 
 
 def test_another_name_of_this_process_is_ignored() -> None:
-    """`localhost` may be oneself: the boot number tells."""
+    """A node recognizes its own address, such as `localhost`, by its boot ID."""
     formation = Formation(card(1), b"boot", {"localhost:1": None, "n2:1": None})
     formation.on_answer("localhost:1", Answer(card(1), b"boot"), formation.version)
     assert formation.addresses == ["n2:1"]
@@ -211,14 +211,13 @@ def test_another_name_of_this_process_is_ignored() -> None:
 
 
 def test_a_name_that_all_nodes_share_makes_no_cluster_of_each() -> None:
-    """A headless Service of Kubernetes is one: some nodes reach themselves by it."""
+    """A name shared by all nodes, such as a headless Service, does not form one-node clusters."""
     formation = Formation(card(1), b"boot", {"routers:1": None})
     with pytest.raises(FormationError, match="routers:1 leads back to node 1 itself"):
         formation.on_answer("routers:1", Answer(card(1), b"boot"), formation.version)
 
 
 def test_peers_of_two_clusters_are_refused() -> None:
-    """Nobody can belong to two clusters."""
     roster = (card(1), card(2))
     formation = Formation(card(1), b"boot", {"a:1": None, "b:1": None})
     formation.on_answer("a:1", Answer(card(2), b"2", b"A" * 32, roster), formation.version)
@@ -229,7 +228,7 @@ def test_peers_of_two_clusters_are_refused() -> None:
 
 @pytest.mark.parametrize("foreign", [0, 1, 2])
 def test_a_directory_of_another_cluster_is_refused_by_majority(foreign: int) -> None:
-    """One odd peer is that peer's mistake; most of them being odd is ours."""
+    """A node rejects its own directory only if most of its peers are in another cluster."""
     answers = {
         f"p{n}": Answer(card(n + 2), b"", (b"B" if n < foreign else b"A") * 32) for n in range(2)
     }
@@ -242,7 +241,7 @@ def test_a_directory_of_another_cluster_is_refused_by_majority(foreign: int) -> 
 
 @pytest.mark.parametrize("count", [2, 3])
 def test_every_order_of_questions_ends_in_one_cluster(count: int) -> None:
-    """All orders in which the nodes may ask each other in the first round give one roster."""
+    """Every order of the first round's requests leads to the same roster."""
     pairs = list(itertools.permutations(range(1, count + 1), 2))
     for order in itertools.permutations(pairs):
         nodes = cluster(count)
@@ -258,9 +257,9 @@ def test_every_order_of_questions_ends_in_one_cluster(count: int) -> None:
 
 @pytest.mark.parametrize("seed", range(300))
 def test_restarts_moves_and_lost_answers_never_split_the_roster(seed: int) -> None:
-    """Whatever happens in between, all that decide decide for the same members and addresses.
+    """All nodes that decide agree on the members and addresses.
 
-    Answers are delayed and lost, nodes restart, and come back at a new advertised address.
+    Responses are delayed and lost, and nodes restart, some with a new advertised address.
     """
     rng = random.Random(seed)
     nodes = cluster(3)

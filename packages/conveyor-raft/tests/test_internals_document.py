@@ -1,6 +1,6 @@
-"""`docs/internals/raft.md` says what the code says: its tables are held to the code.
+"""The tables in `docs/internals/raft.md` match the code.
 
-Its links are held to the tree by `tools/tests`, with those of the other pages.
+`tools/tests` checks its links, with those of the other pages.
 """
 
 from __future__ import annotations
@@ -26,18 +26,18 @@ CLUSTER = {"nodes", "spares", "learners", "options"}
 
 
 def table(head: str) -> list[list[str]]:
-    """Return the rows below the head of a table, cell by cell."""
+    """Return the cells of the rows below a table header."""
     lines = TEXT[TEXT.index(f"\n{head}\n") :].lstrip("\n").split("\n\n")[0].splitlines()
     return [[cell.strip() for cell in line.strip("|").split(" | ")] for line in lines[2:]]
 
 
 def words(cells: list[str]) -> list[str]:
-    """Return what stands in backticks."""
+    """Return the spans in backticks."""
     return re.findall(r"`([^`]+)`", " ".join(cells))
 
 
 def test_every_output_is_in_the_table():
-    """In the order of the fields is asked too much; all of them is not."""
+    """The table lists every field of `Output`, in any order."""
     rows = table("| Field | Content | Waits for |")
     assert sorted(words([row[0] for row in rows])) == sorted(
         field.name for field in dataclasses.fields(Output)
@@ -52,14 +52,14 @@ def test_every_output_is_in_the_table():
     ],
 )
 def test_every_message_is_in_the_tables(head):
-    """Each once."""
+    """Each table lists every message exactly once."""
     assert sorted(words([row[0] for row in table(head)])) == sorted(
         body.__name__ for body in get_args(Body)
     )
 
 
 def test_every_role_and_state_is_in_the_tables():
-    """The objects that a node and a follower's progress can be."""
+    """The tables list every node role, and only progress states that exist."""
     roles = words([row[0] for row in table("| Role | State | On its deadline |")])
     assert roles == ["".join(map(str.title, role.name.split("_"))) for role in RaftRole]
     states = words([row[0] for row in table("| State | Meaning | Ends on |")])
@@ -67,13 +67,13 @@ def test_every_role_and_state_is_in_the_tables():
 
 
 def test_every_fault_is_in_the_table():
-    """By the knobs that draw it; a knob that does not exist is named by nobody."""
+    """The table lists exactly the simulator's fault settings."""
     named = words([row[1] for row in table("| Fault | Setting | Range |")])
     assert sorted(named) == sorted({field.name for field in dataclasses.fields(Knobs)} - CLUSTER)
 
 
 def test_every_rule_is_in_the_table():
-    """All names with which the simulator raises `Violated`."""
+    """The table lists every name with which the simulator raises `Violated`."""
     raised = set()
     for file in Path(violated.__file__).parent.glob("*.py"):
         for node in ast.walk(ast.parse(file.read_text())):

@@ -1,4 +1,4 @@
-"""`IsolatedRaftNode`: the same node in two processes, and what only two processes can do."""
+"""`IsolatedRaftNode` behaves like `RaftNode`, and handles failures of its second process."""
 
 from __future__ import annotations
 
@@ -43,11 +43,11 @@ QUIET = {
     "election_timeout_max_ms": 2_000,
     "heartbeat_interval_ms": 100,
 }
-"""For hosts that are busy with other tests."""
+"""Timeouts for hosts that are busy with other tests."""
 
 
 class Moody(KeyValueStateMachine):
-    """Refuses one key, breaks at another."""
+    """A machine that rejects one key and raises on another."""
 
     def apply(self, entry: Entry[KeyValueCommand]) -> object:
         if entry.command.key == "refuse":
@@ -95,7 +95,7 @@ async def leader_of(nodes: list[IsolatedRaftNode]) -> IsolatedRaftNode:
 
 
 async def test_it_is_used_like_a_node_of_one_process(tmp_path: Path) -> None:
-    """Commands, refusals, reads, sessions, snapshots, settings; and everything is there again."""
+    """Commands, reads, sessions, snapshots and settings work, and the state survives a restart."""
     async with alone(tmp_path) as node:
         assert node.is_leader and node.leader_member == node.members[0]
         assert await node.propose(put("a", b"1")) == (True, None)
@@ -123,7 +123,7 @@ async def test_it_is_used_like_a_node_of_one_process(tmp_path: Path) -> None:
 
 
 async def test_three_nodes_agree_and_followers_name_the_leader() -> None:
-    """And leadership is handed over, and a backup restored."""
+    """Three isolated nodes replicate, redirect to the leader, and transfer leadership."""
     async with cluster() as nodes:
         leader = await leader_of(nodes)
         await leader.propose(put("a", b"1"))
@@ -142,7 +142,7 @@ async def test_three_nodes_agree_and_followers_name_the_leader() -> None:
 
 
 async def test_what_is_seen_is_never_behind_the_state() -> None:
-    """A follower that was frozen for long has the leader's snapshot, and says so with its state."""
+    """After a follower installs a snapshot, its status is never behind its applied state."""
     kept = {"snapshot_interval_entries": 50, "snapshot_trailing_entries": 0}
     async with cluster(**kept, snapshot_spared_entries=1) as nodes:
         leader = await leader_of(nodes)
@@ -161,7 +161,7 @@ async def test_what_is_seen_is_never_behind_the_state() -> None:
 
 
 async def test_a_backup_is_taken_and_restored(tmp_path: Path) -> None:
-    """By the application; the generation counts up in both processes."""
+    """The application can restore a backup, which increments the generation."""
     async with alone(tmp_path) as node:
         await node.propose(put("a", b"1"))
         backups = Backups(node)
@@ -173,7 +173,7 @@ async def test_a_backup_is_taken_and_restored(tmp_path: Path) -> None:
 
 
 async def test_a_broken_state_machine_stops_the_node_and_says_where() -> None:
-    """As with one process."""
+    """A state machine error stops the node, as it does in a single process."""
     node = alone()
     await node.start()
     with pytest.raises(UnknownOutcome, match="state machine failed at entry"):
@@ -186,9 +186,9 @@ async def test_a_broken_state_machine_stops_the_node_and_says_where() -> None:
 
 
 async def test_who_loses_its_process_is_told(tmp_path: Path) -> None:
-    """Raft's process is killed: the node has stopped, and its disk is free.
+    """If the Raft process is killed, the node stops and its directory is unlocked.
 
-    Whether a change of the membership was made by then, nobody can say.
+    The outcome of a pending membership change is then unknown.
     """
     node = alone(tmp_path)
     await node.start()
@@ -207,7 +207,7 @@ async def test_who_loses_its_process_is_told(tmp_path: Path) -> None:
 
 
 async def test_what_keeps_a_node_from_starting_is_raised(tmp_path: Path) -> None:
-    """With the errors of one process."""
+    """Startup failures raise the same errors as in a single process."""
     async with alone(tmp_path):
         with pytest.raises(Locked):
             await alone(tmp_path).start()
@@ -223,14 +223,14 @@ async def test_what_keeps_a_node_from_starting_is_raised(tmp_path: Path) -> None
 
 
 async def test_more_than_the_bound_is_refused() -> None:
-    """Before anything is sent."""
+    """Proposals beyond the limit are rejected before they are sent to the Raft process."""
     async with alone(max_uncommitted_entries=10) as node:
         outcomes = await node.propose_many([put("a", b"1")] * 12)
         assert [isinstance(one, Busy) for one in outcomes] == [False] * 10 + [True] * 2
 
 
 async def test_a_busy_application_delays_applying_and_says_so() -> None:
-    """The node goes on meanwhile: its own loop was never late."""
+    """A blocked application delays only the applying of entries, and the stall is reported."""
     async with alone() as node:
         future = node.propose_nowait(put("a", b"1"))
         await asyncio.sleep(0)
@@ -263,7 +263,7 @@ with forked_raft_process():
 
 @pytest.mark.skipif(sys.platform != "linux", reason="looks into /proc")
 async def test_a_program_may_fork_before_it_begins() -> None:
-    """Its first node then has a process that is a copy of it."""
+    """If a program forks at startup, its first node runs in that forked process."""
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-c", FORKED, stdout=asyncio.subprocess.PIPE
     )
@@ -276,7 +276,7 @@ async def test_a_program_may_fork_before_it_begins() -> None:
 async def test_rafts_process_has_no_secret_of_the_application(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Who looks at its environment sees none; all else is there."""
+    """The Raft process inherits the environment without its secrets."""
     from conveyor_raft.isolated.launch import launch
 
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "marked")

@@ -1,4 +1,4 @@
-"""Other ways to begin: `bootstrap` a new cluster, `join` one that exists."""
+"""Other ways to start: `bootstrap` a new cluster, or `join` an existing one."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ async def bootstrapped(count: int) -> AsyncIterator[list[RaftNode]]:
 
 
 async def test_bootstrap_forms_a_cluster_of_exactly_these_members() -> None:
-    """It returns when there is a leader; `async with` then only ends the node."""
+    """`bootstrap` returns once there is a leader, and `async with` then only stops the node."""
     async with bootstrapped(3) as nodes:
         leader = await wait_for_leader(nodes)
         assert [member.node_id for member in leader.members] == [1, 2, 3]
@@ -62,7 +62,7 @@ async def test_bootstrap_forms_a_cluster_of_exactly_these_members() -> None:
 
 @pytest.mark.virtual_time
 async def test_bootstrap_waits_for_everybody() -> None:
-    """One is missing: nobody begins, and it is said for whom one waits."""
+    """`bootstrap` waits for a missing member, and the status names it."""
     network = MemoryNetwork()
     node = node_at(network, 1)
     with pytest.raises(TimeoutError):
@@ -72,7 +72,7 @@ async def test_bootstrap_waits_for_everybody() -> None:
 
 
 async def test_bootstrap_and_join_take_the_place_of_start_and_peers() -> None:
-    """Not beside them."""
+    """`bootstrap` and `join` cannot be combined with `start` or configured peers."""
     network = MemoryNetwork()
     async with node_at(network, 1) as node:
         with pytest.raises(RuntimeError, match="instead of start"):
@@ -92,7 +92,7 @@ async def test_bootstrap_and_join_take_the_place_of_start_and_peers() -> None:
 
 
 async def test_a_new_node_joins_by_any_member_and_is_promoted() -> None:
-    """It finds the leader by itself, gets everything, and has a vote when it was given one."""
+    """A joining node finds the leader, catches up, and votes once it is promoted."""
     network = MemoryNetwork()
     async with memory_cluster(3, KeyValueStateMachine, network=network) as nodes:
         leader = await wait_for_leader(nodes)
@@ -111,7 +111,7 @@ async def test_a_new_node_joins_by_any_member_and_is_promoted() -> None:
 
 
 async def test_a_cluster_that_admits_nobody_waits_for_its_operator() -> None:
-    """The joiner says what is missing; after `add_learner` it is in."""
+    """Without `admit_learners`, a joining node waits for `add_learner` and says so."""
     network = MemoryNetwork()
     async with memory_cluster(
         2, KeyValueStateMachine, network=network, admit_learners=False
@@ -128,7 +128,7 @@ async def test_a_cluster_that_admits_nobody_waits_for_its_operator() -> None:
 
 
 async def test_who_has_joined_goes_on_after_a_restart(tmp_path: Path) -> None:
-    """On real disks and ports: `join` again changes nothing."""
+    """Calling `join` again after a restart changes nothing."""
     settings = {"listen_address": "127.0.0.1:0", **TIMEOUTS}
     config = RaftConfig(node_id=1, data_dir=tmp_path / "1", **settings)
     async with RaftNode(config, KeyValueStateMachine()) as first:
@@ -145,7 +145,7 @@ async def test_who_has_joined_goes_on_after_a_restart(tmp_path: Path) -> None:
 
 
 async def test_a_taken_node_id_is_refused() -> None:
-    """The cluster has a node of this id somewhere else: it stops, and says so."""
+    """A node that joins with an ID already in use stops with an error."""
     network = MemoryNetwork()
     async with memory_cluster(2, KeyValueStateMachine, network=network) as nodes:
         await wait_for_leader(nodes)
@@ -157,7 +157,7 @@ async def test_a_taken_node_id_is_refused() -> None:
             await twin.join(["memory:1"], timeout=20)
 
 
-# ---------------------------------------------------------------------- the machine alone
+# the state machine
 
 
 def card(node_id: int, address: str = "", incarnation: bytes = b"") -> Member:
@@ -171,7 +171,7 @@ def answer_of(node_id: int, *roster: Member, cluster: bytes | None = b"c" * 32) 
 
 
 async def test_the_members_that_were_named_are_asked_as_well() -> None:
-    """So the leader hears of the joiner, whoever the seed is."""
+    """A joining node also contacts the members that a seed names, so it reaches the leader."""
     joining = Joining(card(9), b"boot", ["n1:1", "n9:1"])
     assert joining.addresses == ["n1:1"]
     joining.on_silence("n1:1", "connection refused")
@@ -186,7 +186,7 @@ async def test_the_members_that_were_named_are_asked_as_well() -> None:
 
 
 async def test_a_joiner_never_forms_a_cluster() -> None:
-    """Empty nodes may answer as often as they like."""
+    """A joining node keeps waiting if its seeds have no cluster."""
     joining = Joining(card(9), b"boot", ["n1:1"])
     joining.on_answer("n1:1", answer_of(1, cluster=None))
     assert joining.verdict() is None
@@ -195,7 +195,6 @@ async def test_a_joiner_never_forms_a_cluster() -> None:
 
 
 async def test_seeds_of_two_clusters_are_refused() -> None:
-    """Which one is meant nobody can guess."""
     joining = Joining(card(9), b"boot", ["n1:1", "n2:1"])
     joining.on_answer("n1:1", answer_of(1, card(1)))
     with pytest.raises(FormationError, match="different clusters"):
@@ -203,14 +202,14 @@ async def test_seeds_of_two_clusters_are_refused() -> None:
 
 
 async def test_a_lost_disk_is_told_apart() -> None:
-    """The cluster knows the node, at this place, with another data directory."""
+    """A node is rejected if the cluster knows it with another data directory."""
     joining = Joining(card(9), b"boot", ["n1:1"])
     with pytest.raises(WrongIdentity, match="another data directory"):
         joining.on_answer("n1:1", answer_of(1, card(1), card(9, incarnation=b"old" * 5)))
 
 
 async def test_its_own_address_among_the_seeds_is_ignored() -> None:
-    """Also under another name."""
+    """A node ignores its own address among the seeds, even under an alias."""
     joining = Joining(card(9), b"boot", ["alias:1", "n1:1"])
     joining.on_answer("alias:1", Answer(card(9), b"boot", None, ()))
     assert joining.addresses == ["n1:1"]

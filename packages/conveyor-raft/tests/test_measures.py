@@ -1,4 +1,4 @@
-"""What a node measures reaches `statistics()` and whoever reads OpenTelemetry metrics."""
+"""A node's measurements appear in `statistics()` and in OpenTelemetry metrics."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ export = pytest.importorskip("opentelemetry.sdk.metrics.export")
 
 @pytest.fixture
 def reader(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
-    """A meter for this test alone, in the place of the global one."""
+    """Yield a reader for a private meter that replaces the global one."""
     reader = export.InMemoryMetricReader()
     provider = sdk.MeterProvider(metric_readers=[reader])
     monkeypatch.setattr(measures, "_histograms", {})
@@ -47,7 +47,7 @@ def points(reader: Any) -> dict[str, list[Any]]:
 
 @pytest.mark.asyncio
 async def test_every_metric_that_can_have_a_value_has_one(reader: Any) -> None:
-    """Three nodes, one commit: latencies on the leader, levels on all, lags of its peers."""
+    """One commit on three nodes produces the latency, level and peer-lag metrics."""
     async with memory_cluster(3, KeyValueStateMachine) as nodes:
         leader = await wait_for_leader(nodes)
         await leader.propose(KeyValueCommand.put("a", b"1"))
@@ -71,7 +71,7 @@ async def test_every_metric_that_can_have_a_value_has_one(reader: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_statistics_have_the_same_numbers() -> None:
-    """Without any reader the counts, sums and maxima are in `statistics()`."""
+    """Counts, sums and maxima are in `statistics()`, even without a metrics reader."""
     async with memory_cluster(1, KeyValueStateMachine) as (node,):
         for _ in range(5):
             await node.propose(KeyValueCommand.put("a", b"1"))
@@ -83,7 +83,7 @@ async def test_statistics_have_the_same_numbers() -> None:
 
 @pytest.mark.asyncio
 async def test_a_node_that_has_stopped_is_not_shown(reader: Any) -> None:
-    """Nothing of a node remains in the metrics when it was shut down."""
+    """A stopped node's metrics disappear."""
     async with memory_cluster(1, KeyValueStateMachine) as (node,):
         await node.propose(KeyValueCommand.put("a", b"1"))
         assert points(reader)["raft.term"]
@@ -92,7 +92,7 @@ async def test_a_node_that_has_stopped_is_not_shown(reader: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_a_reader_that_comes_later_is_served(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An SDK that is configured after the node has started gets everything from its first look."""
+    """An SDK that is configured after startup gets measurements from its first collection on."""
     late = export.InMemoryMetricReader()
     provider = sdk.MeterProvider(metric_readers=[late])
     monkeypatch.setattr(measures, "_histograms", {})

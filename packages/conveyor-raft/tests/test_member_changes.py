@@ -1,4 +1,4 @@
-"""Whoever has asked for a change of the membership is told, whatever ends the node."""
+"""A pending membership change gets a result, however the node stops."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from conveyor_raft.requests.member_changes import MemberChanges
 
 @pytest.mark.asyncio
 async def test_a_change_that_has_not_begun_when_the_node_ends_is_refused() -> None:
-    """It lies in the driver's inbox, which nobody empties any more: surely without effect."""
+    """A change that is still queued at shutdown is rejected, because it had no effect."""
     changes = MemberChanges(cast("RaftCore", None), NotLeader)
     future = changes.ask(1)
     changes.abandon("the node was shut down")

@@ -1,4 +1,4 @@
-"""What an operator writes as peers: each mistake is refused with its remedy when a node is made."""
+"""Invalid peers are rejected when a node is created, with the way to fix them."""
 
 from __future__ import annotations
 
@@ -23,20 +23,20 @@ from conveyor_raft import FormationError, KeyValueStateMachine, RaftConfig, Raft
     ],
 )
 def test_peers_that_cannot_be_meant_are_refused(peers: Any, remedy: str) -> None:
-    """Taken as they are, some would make a node a cluster of one, others let it wait for ever."""
+    """Invalid peers are rejected, since they would form a one-node cluster or wait forever."""
     with pytest.raises(FormationError, match=remedy):
         RaftNode(RaftConfig(node_id=1), KeyValueStateMachine(), peers)
 
 
 @pytest.mark.asyncio
 async def test_one_string_is_no_list_of_seeds() -> None:
-    """Its letters would be asked one by one."""
+    """A string is rejected as a list of seeds, instead of being iterated by character."""
     node = RaftNode(RaftConfig(node_id=4, listen_address="127.0.0.1:0"), KeyValueStateMachine())
     with pytest.raises(FormationError, match="must be a list"):
         await node.join("127.0.0.1:9", timeout=5)
 
 
 def test_addresses_of_the_sixth_version_are_addresses() -> None:
-    """The check knows brackets."""
+    """IPv6 addresses in brackets are valid."""
     node = RaftNode(RaftConfig(node_id=1), KeyValueStateMachine(), {1: "[::1]:7001", 2: "[::1]:2"})
     assert node.network.listed == ["[::1]:2"]

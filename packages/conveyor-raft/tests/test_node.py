@@ -1,4 +1,4 @@
-"""`RaftNode` over memory: outcomes, refusals, life and death, watching, snapshots."""
+"""`RaftNode` in memory: outcomes, rejections, lifecycle, watching and snapshots."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ put = KeyValueCommand.put
 
 
 class Moody(KeyValueStateMachine):
-    """Refuses one key, breaks at another."""
+    """A machine that rejects one key and raises on others."""
 
     def apply(self, entry: Entry[KeyValueCommand]) -> object:
         if entry.command.key == "refuse":
@@ -63,7 +63,6 @@ def alone(machine: KeyValueStateMachine | None = None, **settings: object) -> Ra
 
 
 async def test_a_cluster_of_one_leads_when_start_returns() -> None:
-    """No peers, nothing to wait for."""
     async with alone() as node:
         assert node.is_leader
         assert node.leader_member == node.members[0]
@@ -72,7 +71,7 @@ async def test_a_cluster_of_one_leads_when_start_returns() -> None:
 
 
 async def test_another_thread_is_told_how_to_propose() -> None:
-    """On a loop of its own nothing is done; by the node's loop it works."""
+    """A call from another thread fails without effect, and works through the node's loop."""
     async with alone() as node:
         with pytest.raises(RuntimeError, match="run_coroutine_threadsafe"):
             await asyncio.to_thread(asyncio.run, node.propose(put("a", b"1")))
@@ -86,7 +85,7 @@ async def test_another_thread_is_told_how_to_propose() -> None:
 
 @pytest.mark.parametrize("peers", [[], None])
 async def test_the_form_of_the_specification(peers: list[str] | None) -> None:
-    """`await RaftNode.new(config, state_machine, peers)`; without peers it is a cluster of one."""
+    """`await RaftNode.new(config, state_machine, peers)` without peers forms a one-node cluster."""
     node = await RaftNode.new(RaftConfig(node_id=1), KeyValueStateMachine(), peers)
     await node.propose(put("a", b"1"))
     await node.shutdown()
@@ -116,7 +115,7 @@ async def test_three_nodes_agree_and_followers_name_the_leader() -> None:
 
 
 async def test_a_thousand_proposals_at_once_keep_their_results() -> None:
-    """Each future gets its own command's result, in few flushes."""
+    """Each future gets its own command's result, and the commands share few flushes."""
     async with memory_cluster(3, KeyValueStateMachine) as nodes:
         leader = await wait_for_leader(nodes)
         await leader.propose(put("k", b"0"))
@@ -127,7 +126,7 @@ async def test_a_thousand_proposals_at_once_keep_their_results() -> None:
 
 
 async def test_propose_many_returns_one_outcome_for_each() -> None:
-    """Refusals of the state machine stand in the list, in their places."""
+    """A rejection by the state machine is returned in its command's position."""
     async with alone(Moody()) as node:
         outcomes = await node.propose_many([put("a", b"1"), put("refuse", b""), put("b", b"2")])
         assert outcomes[0] == (True, None)
@@ -137,7 +136,7 @@ async def test_propose_many_returns_one_outcome_for_each() -> None:
 
 
 async def test_the_loop_has_its_turn_after_every_slow_entry() -> None:
-    """Commands that take 5 ms each share a frame, and hold the loop for one of them at a time."""
+    """Slow commands in one frame block the event loop for only one command at a time."""
 
     class Slow(KeyValueStateMachine):
         def apply(self, entry: Entry[KeyValueCommand]) -> object:
@@ -161,7 +160,7 @@ async def test_the_loop_has_its_turn_after_every_slow_entry() -> None:
 
 
 async def test_who_has_an_outcome_finds_it_applied() -> None:
-    """Also while others of the same frame are still to be applied."""
+    """A result implies that its entry is applied, even while the rest of its frame is not."""
 
     class Slow(KeyValueStateMachine):
         def apply(self, entry: Entry[KeyValueCommand]) -> object:
@@ -176,7 +175,7 @@ async def test_who_has_an_outcome_finds_it_applied() -> None:
 
 
 async def test_a_refusal_is_a_result_and_the_node_goes_on() -> None:
-    """`CommandRejected` reaches the proposer, and nothing else happens."""
+    """`CommandRejected` reaches the proposer, and the node keeps running."""
     async with alone(Moody()) as node:
         with pytest.raises(CommandRejected, match="not this key") as caught:
             await node.propose(put("refuse", b""))
@@ -185,14 +184,14 @@ async def test_a_refusal_is_a_result_and_the_node_goes_on() -> None:
 
 
 async def test_a_broken_state_machine_stops_the_node_and_says_where() -> None:
-    """The proposer learns that the outcome is unknown, everybody else why the node stopped."""
+    """The proposer gets an unknown outcome, and other callers learn why the node stopped."""
     node = alone(Moody())
     await node.start()
     with pytest.raises(UnknownOutcome, match="state machine failed at entry"):
         await node.propose(put("break", b""))
     with pytest.raises(NodeStopped, match=r"entry 3 \(ZeroDivisionError: by chance\)"):
         await node.wait_stopped()
-    with pytest.raises(NodeStopped):  # and not itself, that led
+    with pytest.raises(NodeStopped):  # The stopped node does not report itself as the leader.
         await node.wait_for_leader(timeout=5)
     assert "by chance" in (node.status().stopped_because or "")
     with pytest.raises(ShuttingDown, match="by chance"):
@@ -201,7 +200,7 @@ async def test_a_broken_state_machine_stops_the_node_and_says_where() -> None:
 
 
 async def test_a_state_machine_that_looks_at_a_cancelled_future_stops_the_node() -> None:
-    """Not as if its node had been cancelled: that would leave a leader that applies nothing."""
+    """`CancelledError` from the machine stops the node, instead of leaving a stuck leader."""
     node = alone(Moody())
     await node.start()
     with pytest.raises(UnknownOutcome, match="state machine failed at entry"):
@@ -212,7 +211,7 @@ async def test_a_state_machine_that_looks_at_a_cancelled_future_stops_the_node()
 
 
 async def test_a_failed_disk_stops_the_node() -> None:
-    """A write that failed ends everything, and every waiter is told."""
+    """A failed write stops the node, and every waiter gets the error."""
 
     class Broken(MemoryLogStorage):
         broken = False
@@ -235,7 +234,7 @@ async def test_a_failed_disk_stops_the_node() -> None:
 
 
 async def test_without_a_quorum_the_outcome_is_unknown() -> None:
-    """The leader of a minority appends, cannot commit, and says so in time."""
+    """A leader without a quorum cannot commit, and reports an unknown outcome on timeout."""
     network = MemoryNetwork()
     settings = {"propose_timeout_ms": 200, "check_quorum": False}
     async with memory_cluster(3, KeyValueStateMachine, network=network, **settings) as nodes:
@@ -252,7 +251,7 @@ async def test_without_a_quorum_the_outcome_is_unknown() -> None:
 
 
 async def test_a_deposed_leader_tells_its_proposers() -> None:
-    """An entry that another leader's replaced: unknown, never the other command's result."""
+    """An overwritten entry's proposer gets an unknown outcome, never another command's result."""
     network = MemoryNetwork()
     async with memory_cluster(3, KeyValueStateMachine, network=network) as nodes:
         old = await wait_for_leader(nodes)
@@ -279,7 +278,7 @@ async def leader_other_than(nodes: Sequence[RaftNode], old: RaftNode) -> RaftNod
 
 
 async def test_what_cannot_be_accepted_is_refused_before_it_is_appended() -> None:
-    """Too large, too many: `RejectedError`, and nothing happens."""
+    """Oversize and excess proposals are rejected without effect."""
     async with alone(max_payload_bytes=100, max_uncommitted_entries=10) as node:
         with pytest.raises(PayloadTooLarge, match="the limit is 100"):
             await node.propose(put("a", b"x" * 101))
@@ -293,7 +292,7 @@ async def test_what_cannot_be_accepted_is_refused_before_it_is_appended() -> Non
 
 
 async def test_of_many_commands_those_without_room_are_refused() -> None:
-    """The first ones take effect; one that is too large keeps all of them from being proposed."""
+    """Commands within the limits are applied, but one oversize command rejects the whole call."""
     limits = {"max_payload_bytes": 300, "max_uncommitted_entries": 10}
     async with alone(**limits, max_uncommitted_bytes=1024) as node:
         outcomes = await node.propose_many([put(f"{n}", b"1") for n in range(15)])
@@ -312,7 +311,7 @@ async def test_of_many_commands_those_without_room_are_refused() -> None:
 
 @pytest.mark.virtual_time
 async def test_before_there_is_a_cluster_nothing_is_accepted() -> None:
-    """A node that waits for its peers says for whom."""
+    """A node that waits for its peers rejects proposals, and names the missing peers."""
     transport = MemoryTransport(MemoryNetwork(), "a:1")
     node = RaftNode(RaftConfig(node_id=1), KeyValueStateMachine(), ["b:1"], transport=transport)
     async with node:
@@ -326,7 +325,7 @@ async def test_before_there_is_a_cluster_nothing_is_accepted() -> None:
 
 
 async def test_a_cancelled_proposal_changes_nothing_else() -> None:
-    """The entry stays; the next proposal gets its own result."""
+    """After a cancelled proposal, the next one gets its own result."""
     async with alone() as node:
         task = asyncio.create_task(node.propose(put("a", b"1")))
         await asyncio.sleep(0)
@@ -336,7 +335,7 @@ async def test_a_cancelled_proposal_changes_nothing_else() -> None:
 
 
 async def test_shutdown_tells_everybody() -> None:
-    """Proposals, watchers, and whoever waits for the end."""
+    """Shutdown completes pending proposals, watchers and `wait_stopped`."""
     network = MemoryNetwork()
     async with memory_cluster(3, KeyValueStateMachine, network=network) as nodes:
         leader = await wait_for_leader(nodes)
@@ -354,7 +353,7 @@ async def test_shutdown_tells_everybody() -> None:
 
 
 async def test_watching_shows_leadership_and_progress() -> None:
-    """The levels of now, then the changes."""
+    """A watcher gets the current state first, and then the changes."""
     async with alone() as node:
         watcher = node.watch()
         first = await anext(watcher)
@@ -367,7 +366,7 @@ async def test_watching_shows_leadership_and_progress() -> None:
 
 
 async def test_a_restarted_node_has_its_state_and_its_identity() -> None:
-    """Log and snapshot survive in the storage; the cluster id stays."""
+    """The log, the snapshot and the cluster ID survive a restart."""
     storage = MemoryLogStorage()
     config = RaftConfig(node_id=1, snapshot_interval_entries=50, snapshot_trailing_entries=5)
     cluster_ids = set()
@@ -378,14 +377,14 @@ async def test_a_restarted_node_has_its_state_and_its_identity() -> None:
             assert len(await node.state()) == 70 * (run + 1)
             if run:
                 assert node.status().snapshot_index > 0
-            async with asyncio.timeout(10):  # it is written beside the work
+            async with asyncio.timeout(10):  # The snapshot is written in the background.
                 while node.status().snapshot_index == 0:
                     await asyncio.sleep(0.001)
     assert len(cluster_ids) == 1
 
 
 async def test_snapshots_bound_the_log() -> None:
-    """Many entries, a short log, one snapshot kept."""
+    """The log stays short however many entries are proposed."""
     async with alone(snapshot_interval_entries=100, snapshot_trailing_entries=10) as node:
         for n in range(20):
             await node.propose_many([put("k", b"%d" % n)] * 50)
@@ -400,7 +399,7 @@ async def until_snapshot(node: RaftNode, index: int) -> None:
 
 
 async def test_a_lagging_follower_catches_up_by_snapshot() -> None:
-    """Cut off until its entries are gone from the leader's log; then it gets the state whole."""
+    """A follower whose missing entries were compacted receives a snapshot."""
     network = MemoryNetwork()
     settings = {"snapshot_interval_entries": 50, "snapshot_trailing_entries": 5}
     settings["snapshot_spared_entries"] = 1
@@ -420,7 +419,7 @@ async def test_a_lagging_follower_catches_up_by_snapshot() -> None:
 
 
 async def test_a_snapshot_may_be_replaced_while_it_is_about_to_be_sent() -> None:
-    """The bytes are gone when they are read: the newer snapshot is sent, and nobody stops."""
+    """If a snapshot is replaced before it is read, the newer one is sent and no node stops."""
     gate = asyncio.Event()
     reading = asyncio.Event()
 
@@ -480,7 +479,7 @@ async def leader_of_the_newest_term(nodes: Sequence[RaftNode]) -> RaftNode:
 
 
 async def test_a_wiped_node_is_refused_with_the_remedy() -> None:
-    """Its peers know it with another data directory, so it stops and says what to do."""
+    """A node that its peers know with another data directory stops, and says what to do."""
     network = MemoryNetwork()
     async with memory_cluster(3, KeyValueStateMachine, network=network) as nodes:
         await wait_for_leader(nodes)
@@ -500,7 +499,7 @@ async def test_a_wiped_node_is_refused_with_the_remedy() -> None:
 
 
 async def test_a_directory_of_another_cluster_is_refused() -> None:
-    """Most of its listed peers are in another cluster."""
+    """A node stops if most of its listed peers are in another cluster."""
     network = MemoryNetwork()
     storage = MemoryLogStorage()
     stored = await storage.open(3)
@@ -522,7 +521,7 @@ async def test_a_directory_of_another_cluster_is_refused() -> None:
 
 
 async def test_a_cluster_of_one_given_peers_is_refused() -> None:
-    """Its data cannot become a member of something else by a flag."""
+    """The data of a single-node cluster cannot join another cluster by configuring peers."""
     storage = MemoryLogStorage()
     async with RaftNode(RaftConfig(node_id=1), KeyValueStateMachine(), storage=storage):
         pass
@@ -538,7 +537,7 @@ async def test_a_cluster_of_one_given_peers_is_refused() -> None:
 
 
 async def test_peers_without_an_own_address_are_refused() -> None:
-    """Nobody could reach this node."""
+    """Peers are rejected if the node has no listen address, or if an ID is listed twice."""
     with pytest.raises(FormationError, match="listen_address"):
         RaftNode(RaftConfig(node_id=1), KeyValueStateMachine(), ["b:1"])
     with pytest.raises(FormationError, match="node ID 2 is listed twice"):

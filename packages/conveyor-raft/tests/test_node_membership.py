@@ -1,4 +1,4 @@
-"""`RaftNode` and its cluster: nodes join, learn, vote and go."""
+"""Membership changes of a `RaftNode` cluster: adding, promoting and removing nodes."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def newcomer(network: MemoryNetwork, node_id: int) -> RaftNode:
 
 
 async def test_a_node_joins_learns_votes_and_goes() -> None:
-    """With data that was there before it, and a snapshot in place of the first entries."""
+    """A new node catches up from a snapshot and is promoted, and other nodes are then removed."""
     network = MemoryNetwork()
     async with memory_cluster(
         3,
@@ -76,7 +76,7 @@ async def test_a_node_joins_learns_votes_and_goes() -> None:
             assert await fourth.state() == await leader.state()
             assert fourth.leader_member is not None
             assert fourth.leader_member.node_id == leader.node_id
-            # The leader itself goes; the two that are left elect another.
+            # The leader removes itself, and the two remaining nodes elect another.
             await leader.remove(leader.node_id)
             rest = [node for node in (*nodes, fourth) if node not in {leader, other}]
             successor = await wait_for_leader(rest)
@@ -85,7 +85,7 @@ async def test_a_node_joins_learns_votes_and_goes() -> None:
 
 
 async def test_a_node_that_was_removed_while_it_was_away_is_told() -> None:
-    """When it comes back nobody expects it any more; it asks for votes, and hears why."""
+    """A node that was removed during a partition learns of it when it requests votes."""
     network = MemoryNetwork()
     async with memory_cluster(3, KeyValueStateMachine, network=network) as nodes:
         leader = await wait_for_leader(nodes)
@@ -105,7 +105,7 @@ async def test_a_node_that_was_removed_while_it_was_away_is_told() -> None:
 
 
 async def test_refusals_say_why() -> None:
-    """A follower, a wrong id, a membership that has moved on, a node without a cluster."""
+    """A change on a follower, with a wrong ID, stale, or after shutdown has a specific error."""
     async with memory_cluster(2, KeyValueStateMachine) as nodes:
         leader = await wait_for_leader(nodes)
         await leader.propose(put("a", b"b"))
@@ -121,13 +121,13 @@ async def test_refusals_say_why() -> None:
             await leader.change_membership(change, timeout=5)
         with pytest.raises(InvalidChange, match="'4' is not an integer"):
             await leader.add_learner("4", "d:1")  # type: ignore[arg-type]
-        await leader.propose(put("a", b"c"))  # it leads on
+        await leader.propose(put("a", b"c"))  # The node is still the leader.
     with pytest.raises(ShuttingDown):
         await leader.promote(2)
 
 
 async def test_the_membership_survives_a_restart_over_grpc(tmp_path: Path) -> None:
-    """One node becomes two on disk, and is two again after both have restarted."""
+    """A cluster that grew from one node to two still has both after a restart."""
 
     def config(node_id: int, port: int = 0) -> RaftConfig:
         address = f"127.0.0.1:{port}"
@@ -138,7 +138,7 @@ async def test_the_membership_survives_a_restart_over_grpc(tmp_path: Path) -> No
         first = one.address
         other = RaftNode(config(3), KeyValueStateMachine())
         await other.start()
-        second = other.address  # a free port, as good as any
+        second = other.address  # This only finds a free port.
         await other.shutdown()
         await one.add_learner(2, second)
         port = int(second.rpartition(":")[2])
@@ -168,9 +168,9 @@ def free_addresses(count: int) -> list[str]:
 
 @pytest.mark.parametrize("wire", ["memory", "grpc"])
 async def test_who_was_away_follows_a_leader_that_it_has_never_heard_of(wire: str) -> None:
-    """Node 3 sleeps while 1 and 2 give way to 4 and 5; nobody it knows is left when it wakes.
+    """Node 3 catches up although nodes 1 and 2 were replaced by 4 and 5 while it was down.
 
-    Its answers must find the leader, though its membership does not say where that is.
+    Its responses must reach a leader whose address is not in its membership.
     """
     network = MemoryNetwork()
     memory = [f"memory:{number}" for number in range(1, 6)]

@@ -1,4 +1,4 @@
-"""Nodes that start again with other addresses: one of them, or all at once."""
+"""Nodes that restart with new addresses, singly or all at once."""
 
 from __future__ import annotations
 
@@ -49,14 +49,14 @@ async def running(folder: Path, peers: Mapping[int, str]) -> AsyncIterator[list[
 
 
 async def put(nodes: Sequence[RaftNode], key: str) -> None:
-    """Have a key agreed upon by whoever leads, and wait until all nodes have it."""
+    """Commit a key through the current leader, and wait until all nodes have applied it."""
     async with asyncio.timeout(_SECONDS):
         while True:
             leader = await wait_for_leader(nodes)
             try:
                 await leader.propose(KeyValueCommand.put(key, b"value"))
                 break
-            except RaftError:  # a machine under load may change its leader
+            except RaftError:  # The leader may change on a loaded machine.
                 await asyncio.sleep(0.1)
     for node in nodes:
         await until(lambda node=node: node.applied_index >= leader.applied_index)
@@ -79,7 +79,7 @@ def expected(peers: Mapping[int, str]) -> dict[int, tuple[str, str]]:
 
 @pytest.mark.parametrize("exchanged", [False, True], ids=["new places", "each other's places"])
 async def test_all_nodes_move_at_once(tmp_path: Path, exchanged: bool) -> None:
-    """They find each other by their peers, lose nothing, and the log has the new addresses."""
+    """Moved nodes find each other through their peers, lose nothing, and record the addresses."""
     before = places(1, 2, 3)
     async with running(tmp_path, before) as nodes:
         await put(nodes, "before")
@@ -92,7 +92,7 @@ async def test_all_nodes_move_at_once(tmp_path: Path, exchanged: bool) -> None:
 
 
 async def test_one_node_moves_under_a_leader(tmp_path: Path) -> None:
-    """It alone is told where the others are; they hear from it."""
+    """Only the moved node needs new peers; the others learn its address from it."""
     peers = places(1, 2, 3)
     async with running(tmp_path, peers) as nodes:
         await put(nodes, "before")
@@ -105,7 +105,7 @@ async def test_one_node_moves_under_a_leader(tmp_path: Path) -> None:
 
 
 async def test_an_operator_says_where_a_node_is_that_has_no_peers(tmp_path: Path) -> None:
-    """`members --move`; what clients are told stays as it was."""
+    """`members --move` changes a node's Raft address, and keeps its client address."""
     peers = places(1, 2, 3)
     async with running(tmp_path, peers) as nodes:
         await put(nodes, "before")
@@ -122,7 +122,7 @@ async def test_an_operator_says_where_a_node_is_that_has_no_peers(tmp_path: Path
 
 
 async def test_a_stranger_at_a_listed_address_is_no_member(tmp_path: Path) -> None:
-    """Node 3 of another cluster answers where node 3 is expected; it gets and changes nothing."""
+    """A node of another cluster at a member's address receives and changes nothing."""
     async with running(tmp_path / "ours", places(1, 2, 3)) as nodes:
         await put(nodes, "ours")
         third = recorded(nodes[0])[3]

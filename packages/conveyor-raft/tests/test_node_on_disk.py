@@ -1,4 +1,4 @@
-"""Whole nodes with real ports and real files in one process: restarts, refusals, snapshots."""
+"""Nodes with real ports and files in one process: restarts, rejections and snapshots."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ Start = Callable[..., RaftNode]
 
 @pytest.fixture
 def addresses() -> list[str]:
-    """Three free addresses on loopback."""
+    """Return three free loopback addresses."""
     sockets = [socket.socket() for _ in range(3)]
     for one in sockets:
         one.bind(("127.0.0.1", 0))
@@ -71,7 +71,7 @@ async def running(*nodes: RaftNode) -> AsyncIterator[RaftNode]:
 
 
 async def test_everything_is_there_after_a_restart_of_all(make: Start) -> None:
-    """Acknowledged commands and the cluster survive; the members are those of the log."""
+    """Acknowledged commands, the cluster ID and the members survive a full restart."""
     async with running(*(make(n) for n in (1, 2, 3))) as leader:
         cluster_id = leader.cluster_id
         await leader.propose_many([put(f"{n}", b"x" * 200) for n in range(500)])
@@ -87,7 +87,7 @@ async def test_everything_is_there_after_a_restart_of_all(make: Start) -> None:
 
 
 async def test_a_lagging_follower_is_installed_over_the_network(make: Start) -> None:
-    """Down until its entries are gone from the log; a snapshot of many chunks brings it back."""
+    """A follower whose missing entries were compacted catches up from a multi-chunk snapshot."""
     settings = {"snapshot_interval_entries": 40, "snapshot_trailing_entries": 4}
     settings |= {"snapshot_chunk_bytes": 64 * 1024, "snapshot_spared_entries": 1}
     nodes = [make(n, **settings) for n in (1, 2, 3)]
@@ -109,7 +109,7 @@ async def test_a_lagging_follower_is_installed_over_the_network(make: Start) -> 
 
 
 async def test_a_node_that_was_down_while_it_was_removed_is_told(make: Start) -> None:
-    """It starts from its old disk, asks for votes, hears why, and disturbs nobody."""
+    """A node that was removed while down learns of it, without disrupting the leader."""
     nodes = [make(n) for n in (1, 2, 3)]
     async with running(*nodes) as leader:
         gone = next(node for node in nodes if node is not leader)
@@ -127,7 +127,7 @@ async def test_a_node_that_was_down_while_it_was_removed_is_told(make: Start) ->
 
 
 async def test_a_failed_leader_is_replaced_and_catches_up(make: Start) -> None:
-    """The leader leaves, two go on, it returns as a follower."""
+    """Two nodes continue without the leader, which returns as a follower."""
     nodes = [make(n) for n in (1, 2, 3)]
     async with running(*nodes) as leader:
         await leader.propose(put("a", b"1"))
@@ -141,7 +141,7 @@ async def test_a_failed_leader_is_replaced_and_catches_up(make: Start) -> None:
 
 
 async def test_a_taken_port_is_refused(make: Start, addresses: list[str]) -> None:
-    """And the data directory is free again afterwards."""
+    """A port in use fails the start, and the data directory is unlocked again."""
     with socket.socket() as held:
         host, port = addresses[0].split(":")
         held.bind((host, int(port)))
@@ -154,14 +154,14 @@ async def test_a_taken_port_is_refused(make: Start, addresses: list[str]) -> Non
 
 
 async def test_a_locked_directory_is_refused(make: Start, addresses: list[str]) -> None:
-    """Two processes on one directory would be one voter twice."""
+    """A locked directory is rejected, because two processes would act as one voter."""
     async with make(1):
         with pytest.raises(Locked, match="in use by process"):
             await make(1, listen_address="127.0.0.1:0").start()
 
 
 async def test_another_nodes_directory_is_refused(make: Start) -> None:
-    """With the id that it belongs to."""
+    """The error names the node that owns the directory."""
     async with running(*(make(n) for n in (1, 2, 3))):
         pass
     with pytest.raises(WrongIdentity, match="belongs to node 1, but this is node 2"):
@@ -169,7 +169,7 @@ async def test_another_nodes_directory_is_refused(make: Start) -> None:
 
 
 async def test_a_wiped_disk_is_refused(make: Start) -> None:
-    """Its id is in the cluster, with another incarnation."""
+    """A node with an empty disk is rejected if the cluster knows its ID."""
     async with running(*(make(n) for n in (1, 2, 3))):
         pass
     nodes = [make(n) for n in (1, 2)]
@@ -182,7 +182,7 @@ async def test_a_wiped_disk_is_refused(make: Start) -> None:
 
 
 async def test_an_id_equal_to_a_peers_is_refused(make: Start, addresses: list[str]) -> None:
-    """Two nodes were both told that they are node 1: both stop and say so."""
+    """Two nodes that are both configured as node 1 both stop with an error."""
     nodes = [make(1), make(1, directory="other", listen_address=addresses[1])]
     async with nodes[0], nodes[1], asyncio.timeout(10):
         for node in nodes:
@@ -193,7 +193,7 @@ async def test_an_id_equal_to_a_peers_is_refused(make: Start, addresses: list[st
 async def test_a_directory_of_a_cluster_of_one_given_peers_is_refused(
     tmp_path: Path, addresses: list[str]
 ) -> None:
-    """Stored membership wins, and one is not three."""
+    """A stored single-node membership cannot be overridden by configuring peers."""
     config = RaftConfig(node_id=1, data_dir=tmp_path / "one", listen_address=addresses[0])
     async with RaftNode(config, KeyValueStateMachine()) as node:
         await node.propose(put("a", b"1"))
@@ -201,13 +201,13 @@ async def test_a_directory_of_a_cluster_of_one_given_peers_is_refused(
         assert await node.state() == {"a": b"1"}
     with pytest.raises(FormationError, match="single-node cluster"):
         await RaftNode(config, KeyValueStateMachine(), addresses).start()
-    # Its own address alone is no peer.
+    # The node's own address does not count as a peer.
     async with RaftNode(config, KeyValueStateMachine(), addresses[:1]) as node:
         assert node.is_leader
 
 
 async def test_peers_by_id_give_the_listening_address(tmp_path: Path, addresses: list[str]) -> None:
-    """The own entry among the peers is where the node listens."""
+    """A node listens on its own entry in the peers."""
     peers = dict(enumerate(addresses, 1))
     nodes = [
         RaftNode(RaftConfig(node_id=n, data_dir=tmp_path / str(n)), KeyValueStateMachine(), peers)
@@ -219,7 +219,7 @@ async def test_peers_by_id_give_the_listening_address(tmp_path: Path, addresses:
 
 
 async def test_votes_and_commits_need_no_thread_of_the_default_executor(make: Start) -> None:
-    """The application may keep all of them busy."""
+    """Elections and commits work while the application occupies the whole default executor."""
     loop, unblock = asyncio.get_running_loop(), threading.Event()
     loop.set_default_executor(ThreadPoolExecutor(1))
     async with AsyncExitStack() as stack:

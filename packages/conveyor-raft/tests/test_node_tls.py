@@ -1,4 +1,4 @@
-"""Whole nodes that speak by certificate: they form, agree, and renew without a new term."""
+"""Nodes with mutual TLS form a cluster, and renew certificates without an election."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ async def write_for_ever(leader: RaftNode) -> None:
 
 @pytest.mark.long
 async def test_a_cluster_renews_everything_within_one_term(tmp_path: Path) -> None:
-    """From one authority to another, by the files alone, while commands are agreed."""
+    """Replacing the files rotates the CA while commands keep committing."""
     first, second = Authority("first"), Authority("second")
     both = first.pem + second.pem
     addresses = free_addresses(3)
@@ -90,7 +90,7 @@ async def test_a_cluster_renews_everything_within_one_term(tmp_path: Path) -> No
 
 
 def reloads(node: RaftNode) -> int:
-    """Return how often a node has taken up new files; two of three may be a pair by themselves."""
+    """Return a node's number of TLS reloads, capped at 2 since a partial update may count too."""
     return min(2, node.statistics().get("tls_reloads", 0))
 
 
@@ -109,7 +109,7 @@ async def nothing() -> AsyncIterator[bytes]:
 
 @pytest.mark.parametrize("method", METHODS)
 async def test_no_call_of_the_port_is_for_strangers(tmp_path: Path, method: str) -> None:
-    """Generated from the descriptors: who is no node gets nothing, also of what is added later."""
+    """Every method in the descriptors, including future ones, rejects a caller that is no node."""
     authority = Authority()
     stranger = authority.issue(uris=["spiffe://conveyor/sidecar/1"])
     tls = authority.write(tmp_path, 1)
@@ -130,7 +130,7 @@ async def test_no_call_of_the_port_is_for_strangers(tmp_path: Path, method: str)
 
 
 async def test_a_backup_under_way_ends_when_its_reader_is_refused(tmp_path: Path) -> None:
-    """And one that is refused from the start reads again when it is not named any more."""
+    """Revoking a node ends its backup stream, and lifting that restores its access."""
     authority = Authority()
     config = RaftConfig(
         node_id=1,
@@ -172,7 +172,7 @@ async def test_a_backup_under_way_ends_when_its_reader_is_refused(tmp_path: Path
 async def test_what_operators_do_is_in_the_audit_log(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, kind: type[RaftNode]
 ) -> None:
-    """With who, from where and how it ended, also from Raft's own process; looking is not."""
+    """Changes are audited with caller, address and outcome, also when isolated; reads are not."""
     authority = Authority()
     tls = authority.write(tmp_path / "1", 1)
     config = RaftConfig(

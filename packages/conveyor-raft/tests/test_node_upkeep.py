@@ -1,4 +1,4 @@
-"""Snapshots on demand, compaction, settings that change, and who goes and takes over."""
+"""On-demand snapshots, compaction, reconfiguration and handover at shutdown."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def alone(data_dir: Path | None = None, **settings: object) -> RaftNode:
 
 
 async def test_a_snapshot_on_demand_holds_what_is_applied(tmp_path: Path) -> None:
-    """It is kept when the call returns, the log is there as before, and asking twice is free."""
+    """A snapshot is stored when the call returns, keeps the log, and is not repeated needlessly."""
     async with alone(tmp_path) as node:
         await node.propose_many([put(f"k{n}", b"x") for n in range(50)])
         index = await node.snapshot()
@@ -47,7 +47,7 @@ async def test_a_snapshot_on_demand_holds_what_is_applied(tmp_path: Path) -> Non
 
 
 async def test_compaction_frees_the_log_but_for_what_is_to_stay(tmp_path: Path) -> None:
-    """On disk and in memory; the node starts from what is left."""
+    """Compaction keeps the requested number of entries, and the node restarts from them."""
     async with alone(tmp_path) as node:
         for n in range(60):
             await node.propose(put(f"k{n}", b"x"))
@@ -63,7 +63,7 @@ async def test_compaction_frees_the_log_but_for_what_is_to_stay(tmp_path: Path) 
 
 
 async def test_compaction_spares_a_follower_that_is_behind() -> None:
-    """What a live follower still needs stays, and it catches up without a snapshot."""
+    """Compaction keeps the entries that a live follower needs, so it needs no snapshot."""
     network = MemoryNetwork()
     async with memory_cluster(3, KeyValueStateMachine, network=network) as nodes:
         leader = await wait_for_leader(nodes)
@@ -81,7 +81,7 @@ class Refusing(MemorySnapshots):
 
 
 async def test_a_snapshot_that_the_disk_refuses_is_an_error_for_who_asked() -> None:
-    """And for nobody else: nothing was freed, the node goes on."""
+    """A failed snapshot raises only for its caller, and the node keeps running."""
     storage = MemoryLogStorage()
     storage.snapshots = Refusing()
     async with RaftNode(RaftConfig(node_id=1), KeyValueStateMachine(), storage=storage) as node:
@@ -94,7 +94,7 @@ async def test_a_snapshot_that_the_disk_refuses_is_an_error_for_who_asked() -> N
 
 
 async def test_settings_change_while_the_node_runs() -> None:
-    """Those that can; the others are refused by name, and nothing changes."""
+    """Live settings change, and any other change is rejected by name without effect."""
     async with alone(snapshot_interval_entries=10_000) as node:
         config = await node.reconfigure(
             snapshot_interval_entries=20, snapshot_trailing_entries=5, propose_timeout_ms=900
@@ -120,7 +120,7 @@ async def test_settings_change_while_the_node_runs() -> None:
 
 
 async def test_timeouts_that_leases_are_counted_by_stay() -> None:
-    """A lease is as long as the shortest patience of the others."""
+    """With lease reads the election timeouts are fixed, because leases depend on them."""
     async with alone(lease_reads=True) as node:
         with pytest.raises(ValueError, match="election_timeout_max_ms cannot change"):
             await node.reconfigure(election_timeout_max_ms=900)
@@ -128,7 +128,7 @@ async def test_timeouts_that_leases_are_counted_by_stay() -> None:
 
 
 async def test_a_cluster_learns_other_timeouts_one_node_after_the_other() -> None:
-    """Leader and followers; the cluster goes on meanwhile."""
+    """The cluster keeps working while its timeouts are changed one node at a time."""
     async with memory_cluster(3, KeyValueStateMachine) as nodes:
         leader = await wait_for_leader(nodes)
         for node in nodes:
@@ -139,7 +139,7 @@ async def test_a_cluster_learns_other_timeouts_one_node_after_the_other() -> Non
 
 @pytest.mark.long
 async def test_a_leader_that_is_shut_down_hands_over_first() -> None:
-    """The others need not miss it: somebody else leads when the call returns."""
+    """A leader transfers leadership at shutdown, so no election timeout is needed."""
     async with memory_cluster(3, KeyValueStateMachine, election_timeout_min_ms=4_000,
                               election_timeout_max_ms=8_000) as nodes:  # fmt: skip
         leader = await wait_for_leader(nodes, 30)
@@ -152,7 +152,7 @@ async def test_a_leader_that_is_shut_down_hands_over_first() -> None:
 
 
 async def test_the_last_of_a_cluster_does_not_wait_for_heirs() -> None:
-    """Without a majority there is nobody to hand over to."""
+    """A single node shuts down without waiting for a successor."""
     network = MemoryNetwork()
     timeouts = {"election_timeout_min_ms": 20_000, "election_timeout_max_ms": 40_000}
     async with memory_cluster(1, KeyValueStateMachine, network=network, **timeouts) as nodes:
@@ -161,7 +161,7 @@ async def test_the_last_of_a_cluster_does_not_wait_for_heirs() -> None:
 
 
 async def test_a_local_read_can_be_bounded_in_age() -> None:
-    """A node that hears its leader answers; one that is cut off refuses after a while."""
+    """A local read with `max_staleness` fails once the node has lost contact with its leader."""
     network = MemoryNetwork()
     async with memory_cluster(3, KeyValueStateMachine, network=network) as nodes:
         leader = await wait_for_leader(nodes)
@@ -181,7 +181,7 @@ async def test_a_local_read_can_be_bounded_in_age() -> None:
 
 
 async def test_before_there_is_a_cluster_there_is_nothing_to_keep() -> None:
-    """Nor anything to change."""
+    """Snapshots, compaction and reconfiguration raise `NotReady` before a cluster exists."""
     node = RaftNode(
         RaftConfig(node_id=1, listen_address="127.0.0.1:0"),
         KeyValueStateMachine(),

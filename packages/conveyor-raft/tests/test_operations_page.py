@@ -1,4 +1,4 @@
-"""The tables of the operations page are the code's, and its commands are the command's."""
+"""The tables and commands of docs/operate-raft.md match the code."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ EVENT = re.compile(r"^\| (E\d{4}) \| `(\w+)` \| (\w+) \| (.+) \|$", re.MULTILINE
 
 
 def test_every_metric_is_in_the_table_and_nothing_else() -> None:
-    """Name, kind, unit and words."""
+    """The table has every metric's name, kind, unit and description."""
     tables = (
         ("histogram", measures.HISTOGRAMS),
         ("gauge", measures.GAUGES),
@@ -35,7 +35,7 @@ def test_every_metric_is_in_the_table_and_nothing_else() -> None:
 
 
 def test_every_event_is_in_the_table_and_nothing_else() -> None:
-    """Code, name, severity and sentence, in the order of the code."""
+    """The table has every event's code, name, severity and message, in order."""
     assert EVENT.findall(PAGE) == [
         (
             event.code,
@@ -48,7 +48,6 @@ def test_every_event_is_in_the_table_and_nothing_else() -> None:
 
 
 def test_codes_settings_and_metrics_in_the_text_exist() -> None:
-    """Whoever searches for what the page says finds it."""
     codes = {event.code for event in RaftEvent}
     assert set(re.findall(r"\bE\d{4}\b", PAGE)) <= codes
     settings = set(re.findall(r"`([a-z]+(?:_[a-z]+)*_(?:ms|bytes|entries|max))`", PAGE))
@@ -68,7 +67,7 @@ LINES = [
 
 @pytest.mark.parametrize("line", LINES)
 def test_commands_that_are_only_shown_have_options_that_exist(line: str) -> None:
-    """Those of the walk are run by an integration test."""
+    """Sample commands use only existing options; an integration test runs the walkthrough."""
     for call in re.findall(r"conveyor-raft ([^|&#]+)", line):
         name, *words = call.split()
         assert name in COMMANDS
@@ -79,7 +78,7 @@ def test_commands_that_are_only_shown_have_options_that_exist(line: str) -> None
 
 
 def test_each_command_is_explained() -> None:
-    """A command that the page does not know is one that nobody finds."""
+    """The page mentions every command."""
     missing = [name for name in COMMANDS if name != "completion" and name not in PAGE]
     assert missing == []
     assert CliRunner().invoke(cli, ["--help"]).exit_code == 0

@@ -1,4 +1,4 @@
-"""What waits for a turn of the driver leaves in pieces that fill a frame each."""
+"""Queued proposals are taken in pieces that each fill a frame."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def loop():
 
 @given(st.lists(st.binary(max_size=30), min_size=1, max_size=25), st.integers(1, 80))
 def test_a_piece_is_as_large_as_a_frame_may_be(loop, payloads, frame_bytes):
-    """Only a command that is larger by itself exceeds it, and stands alone."""
+    """A piece exceeds the frame size only if it is a single larger command."""
     queue = ProposalQueue(loop)
     futures = queue.extend(payloads, RaftConfig(node_id=1))
     pieces = list(queue.take(frame_bytes))

@@ -78,7 +78,7 @@ def test_the_program_of_the_guide_prints_what_the_guide_shows(tmp_path: Path) ->
 
 @pytest.mark.asyncio
 async def test_the_state_machine_sample_works() -> None:
-    """Results, refusals, and a restart from its snapshot."""
+    """The sample returns results, rejects commands, and restores from its snapshot."""
     namespace: dict[str, object] = {}
     exec(PROGRAM.removesuffix("asyncio.run(main())\n"), namespace)
     accounts = namespace["Accounts"]

@@ -103,7 +103,7 @@ async def test_a_stuck_branch_spills_while_the_other_goes_on(
     @sink(name="slow")
     async def hesitate(values: list[int]) -> None:
         if not released.is_set():
-            raise Busy("its target is away", after=0.05)
+            raise Busy("its target is down", after=0.05)
         slow.extend(values)
 
     stages = [

@@ -140,7 +140,7 @@ def test_a_consumer_that_received_less_gets_everything_again() -> None:
     assert [end.lane for end in bench.said(link).ends] == [sent.lane]
     edge = bench.engine.statistics().edges["p", "src>k"]
     assert (edge.missing, edge.returned, edge.disagreements) == (1, 3, 1)
-    assert bench.said(link).hello is None, "it rests before it tries again"
+    assert bench.said(link).hello is None, "it waits before it retries"
     bench.do(Tick(), 200)
     bench.accept(link)
     again = bench.said(link).data[0]

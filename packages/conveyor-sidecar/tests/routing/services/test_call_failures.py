@@ -56,7 +56,7 @@ RESET = "recvmsg:Connection reset by peer"
         ),
         ("RESOURCE_EXHAUSTED", "Concurrent RPC limit exceeded!", True, "busy"),
         ("RESOURCE_EXHAUSTED", "", True, "error"),
-        ("UNAVAILABLE", "the database is away", True, "busy"),
+        ("UNAVAILABLE", "the database is down", True, "busy"),
         ("UNAVAILABLE", "the service is shutting down", False, "busy"),
         ("UNAVAILABLE", "Stream removed (Socket closed)", False, "lost"),
         ("UNAVAILABLE", "Stream removed (Socket closed)", True, "error"),
@@ -82,7 +82,7 @@ def test_who_was_not_connected_may_never_have_reached_the_service() -> None:
     status = Status(CODES.UNAVAILABLE, f"failed to connect to all addresses; last error: {RESET}")
     found = kind_of(status, connected=True, in_time=True, began_connected=False)
     assert found is CallFailureKind.UNREACHABLE
-    busy = Status(CODES.UNAVAILABLE, "the database is away")
+    busy = Status(CODES.UNAVAILABLE, "the database is down")
     found = kind_of(busy, connected=True, in_time=True, began_connected=False)
     assert found is CallFailureKind.BUSY
 

@@ -203,7 +203,7 @@ class Counted:
 
 
 @pytest.mark.asyncio
-@pytest.mark.parametrize("moment", ["in the handler", "answered", "not come", "connected anew"])
+@pytest.mark.parametrize("moment", ["in the handler", "answered", "not come", "reconnected"])
 async def test_a_connection_that_breaks_makes_no_handler_run_twice(
     lines: ServiceConnections, moment: str
 ) -> None:
@@ -227,7 +227,7 @@ async def test_a_connection_that_breaks_makes_no_handler_run_twice(
         while moment == "answered" and server._streams.tasks:
             await asyncio.sleep(0.001)
         assert not asked.done()
-        if moment == "connected anew":
+        if moment == "reconnected":
             lines.doubt(endpoint)
             await lines.open(endpoint)
             assert lines.line(endpoint) not in (None, line)
