@@ -94,7 +94,7 @@ async def test_the_state_machine_sample_works() -> None:
 
 @pytest.mark.asyncio
 async def test_the_session_sample_works() -> None:
-    """Within a function, on a node of its own."""
+    """The session sample runs inside a function, against a single node."""
     lines = SESSION.replace("\n", "\n    ")
     namespace: dict[str, Any] = {
         "UnknownInSession": UnknownInSession,
@@ -107,7 +107,7 @@ async def test_the_session_sample_works() -> None:
 
 
 def test_every_setting_is_in_the_table_with_what_can_change() -> None:
-    """By its name, and marked if `reconfigure` takes it; nothing else is in it."""
+    """The table lists exactly the settings, and marks those that `reconfigure` accepts."""
     table = GUIDE.partition("## Settings")[2].partition("\n## ")[0]
     rows = [row for row in table.splitlines() if row.startswith("| `")]
     named = {
@@ -118,7 +118,7 @@ def test_every_setting_is_in_the_table_with_what_can_change() -> None:
 
 @pytest.mark.asyncio
 async def test_the_sample_of_the_specification() -> None:
-    """Config, `RaftNode.new`, propose on the leader, state on any node."""
+    """The specification's sample creates a node, proposes a command and reads the state."""
     config = RaftConfig(
         node_id=1,
         election_timeout_min_ms=150,
@@ -161,14 +161,14 @@ async def test_the_sample_of_the_specification() -> None:
     ],
 )
 def test_the_names_of_the_specification_are_at_the_root(name: str) -> None:
-    """Exported, and listed."""
+    """Each name can be imported from the package root, and is in `__all__`."""
     assert name in conveyor_raft.__all__
     assert getattr(conveyor_raft, name) is not None
 
 
 @pytest.mark.processes
 def test_nothing_else_of_conveyor_is_imported() -> None:
-    """`pip install conveyor-raft` is enough."""
+    """Importing conveyor-raft loads no other Conveyor package."""
     code = "import sys, conveyor_raft; print([m for m in sys.modules if m.startswith('conveyor')])"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     modules = {name.split(".")[0] for name in eval(done.stdout)}

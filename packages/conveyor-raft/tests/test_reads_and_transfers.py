@@ -1,4 +1,4 @@
-"""Reads on any node, and leadership handed over, through `RaftNode`."""
+"""Reads on any node, and leadership transfers, through `RaftNode`."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from conveyor_raft.testing.cluster import memory_cluster, wait_for_leader
 pytestmark = pytest.mark.asyncio
 put = KeyValueCommand.put
 
-# For tests that want one leader from beginning to end, on a machine that stalls for half a second.
+# These timeouts keep one leader for a whole test, even if the machine stalls for half a second.
 STEADY = {"election_timeout_min_ms": 1_000, "election_timeout_max_ms": 2_000}
 
 
@@ -37,7 +37,7 @@ def value(key: str) -> Any:
 
 
 async def test_every_node_reads_what_was_acknowledged() -> None:
-    """A follower asks its leader and waits until it has applied enough."""
+    """A follower gets the read index from its leader, and waits until it has applied that."""
     async with memory_cluster(3, KeyValueStateMachine, **STEADY) as nodes:
         leader = await wait_for_leader(nodes)
         for number in range(20):
@@ -50,7 +50,7 @@ async def test_every_node_reads_what_was_acknowledged() -> None:
 
 
 async def test_a_read_that_would_await_is_refused() -> None:
-    """Its coroutine would run later, on another state, or never."""
+    """An async read function is rejected, because it would run on a later state, or never."""
 
     async def slowly(state: dict[str, bytes]) -> bytes | None:
         return state.get("a")
@@ -62,13 +62,13 @@ async def test_a_read_that_would_await_is_refused() -> None:
 
 
 async def test_many_reads_share_rounds() -> None:
-    """A thousand reads at once cost a few heartbeats."""
+    """Hundreds of concurrent reads all complete, and leave none open on the leader."""
 
     async def patiently(node: RaftNode) -> bytes | None:
         while True:
             try:
                 return await node.read(value("a"))
-            except (ReadError, NotLeader):  # the leader has changed; trying again is safe
+            except (ReadError, NotLeader):  # The leader has changed, and a retry is safe.
                 await asyncio.sleep(0.01)
 
     async with memory_cluster(3, KeyValueStateMachine) as nodes, asyncio.timeout(60):
@@ -80,7 +80,7 @@ async def test_many_reads_share_rounds() -> None:
 
 
 async def test_a_lease_is_asked_for_and_may_be_missing() -> None:
-    """Off by default; on, the leader answers without a message, and only the leader."""
+    """Lease reads are off by default, and only the leader serves them when enabled."""
     async with memory_cluster(3, KeyValueStateMachine) as nodes:
         leader = await wait_for_leader(nodes)
         with pytest.raises(LeaseUnavailable, match="lease_reads"):
@@ -101,7 +101,7 @@ async def test_a_lease_is_asked_for_and_may_be_missing() -> None:
 
 
 async def test_a_cut_off_leader_reads_nothing() -> None:
-    """It cannot prove that it still leads; what it says is safe to try elsewhere."""
+    """A partitioned leader cannot confirm its leadership, so reads fail with a retryable error."""
     network = MemoryNetwork()
     async with memory_cluster(3, KeyValueStateMachine, network=network) as nodes:
         leader = await wait_for_leader(nodes)
@@ -114,7 +114,7 @@ async def test_a_cut_off_leader_reads_nothing() -> None:
 
 
 async def test_leadership_is_handed_over() -> None:
-    """To the named voter or to the best one; proposals find the new leader."""
+    """Leadership moves to the named voter, or to the best one if none is named."""
     async with memory_cluster(3, KeyValueStateMachine) as nodes:
         leader = await wait_for_leader(nodes)
         await leader.propose(put("a", b"1"))
@@ -130,7 +130,7 @@ async def test_leadership_is_handed_over() -> None:
 
 
 async def test_a_dead_target_is_given_up() -> None:
-    """Meanwhile proposals are refused with a hint; afterwards they are accepted again."""
+    """A transfer to an unreachable node rejects proposals with a hint, until it times out."""
     network = MemoryNetwork()
     async with memory_cluster(3, KeyValueStateMachine, network=network) as nodes:
         leader = await wait_for_leader(nodes)
@@ -153,7 +153,7 @@ async def test_a_dead_target_is_given_up() -> None:
 
 
 async def test_everybody_who_waits_is_told() -> None:
-    """Before the cluster is there, and when the node ends."""
+    """Reads fail before the cluster exists, and pending reads and transfers fail at shutdown."""
     node = RaftNode(RaftConfig(node_id=1), KeyValueStateMachine())
     with pytest.raises(NotReady):
         await node.read(value("a"))

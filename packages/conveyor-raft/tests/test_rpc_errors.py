@@ -1,4 +1,4 @@
-"""A refusal crosses a call as the same error, with the same next move."""
+"""An error crosses an RPC with its type and its retry guidance intact."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from conveyor_raft.errors import (
 from conveyor_raft.transport.rpc_errors import STATUSES, raised, refuse
 from conveyor_raft.wire import admin_pb2, admin_pb2_grpc
 
-# What no call ends with: these concern a node that does not run, or runs no longer.
+# These errors never end a call, because they concern a node that is not running.
 LOCAL = {
     *("RaftError", "FormationError", "InvariantViolation", "ListenError", "NodeStopped"),
     *("ForkedProcess", "TlsError", "Unreachable"),
@@ -35,13 +35,13 @@ KINDS = [
 
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.__name__)
 def test_every_error_of_a_call_has_a_status(kind: type[RaftError]) -> None:
-    """None of them ends as INTERNAL."""
+    """No error of a call falls back to `INTERNAL`."""
     assert any(issubclass(kind, base) for base, _ in STATUSES)
 
 
 @asynccontextmanager
 async def failing(error: RaftError) -> AsyncIterator[tuple[Any, str]]:
-    """A real server whose only answer is this error."""
+    """Yield a stub for a real server that always responds with this error."""
 
     class Service(admin_pb2_grpc.RaftAdminServicer):
         async def GetStatus(self, request: Any, context: Any) -> Any:
@@ -83,7 +83,7 @@ async def crossed(error: RaftError) -> RaftError:
     ids=lambda error: type(error).__name__,
 )
 async def test_an_error_arrives_as_it_left(error: RaftError) -> None:
-    """Class, words, and what a program needs of it."""
+    """An error keeps its class, its message and its attributes."""
     found = await crossed(error)
     assert type(found) is type(error)
     assert str(found) == str(error)
@@ -98,7 +98,7 @@ async def test_an_error_arrives_as_it_left(error: RaftError) -> None:
 
 @pytest.mark.asyncio
 async def test_silence_is_no_refusal() -> None:
-    """Nobody there: surely nothing has happened. An answer that was lost: nobody knows."""
+    """A refused connection is `Unreachable`, but a change that times out has an unknown outcome."""
     async with grpc.aio.insecure_channel("127.0.0.1:1") as channel:
         stub = admin_pb2_grpc.RaftAdminStub(channel)
         with pytest.raises(grpc.aio.AioRpcError) as silent:

@@ -1,4 +1,4 @@
-"""The list of scenarios is complete, and what it names is there."""
+"""The list of scenarios is complete, and refers only to tests that exist."""
 
 import re
 from pathlib import Path
@@ -21,14 +21,14 @@ ROWS = ROW.findall(DOCUMENT.read_text())
 
 
 def test_every_scenario_is_named_once():
-    """In order; a line that is not written like the others would be missing here."""
+    """Scenarios are numbered consecutively, so a malformed row shows up as missing."""
     wanted = [f"{letter}{n}" for letter, low, high in LETTERS for n in range(low, high + 1)]
     assert [name for name, *_ in ROWS] == wanted
 
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row[0])
 def test_what_is_named_exists(row):
-    """Scripts, and tests by their names; what shipped libraries got wrong is a script."""
+    """Every named script and test exists, and each bug of another library has a script."""
     name, star, _, shown, source = row
     places = re.findall(r"`([^`]+)`", shown)
     assert places
@@ -42,6 +42,6 @@ def test_what_is_named_exists(row):
 
 
 def test_every_script_is_listed():
-    """In a line of its own, or among those that introduce the format."""
+    """Every script is listed, in a row or among the examples of the format."""
     listed = set(re.findall(r"`(scripts/[^`]+\.txt)`", DOCUMENT.read_text()))
     assert listed == {str(path.relative_to(TESTS)) for path in (TESTS / "scripts").rglob("*.txt")}

@@ -1,4 +1,4 @@
-"""Programs that end without closing their nodes: what `asyncio.run` cancels is closed in order."""
+"""Nodes that a program leaves open shut down cleanly when `asyncio.run` cancels them."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ except ValueError:
 
 @pytest.mark.processes
 def test_a_program_that_fails_ends_and_may_begin_again(tmp_path: Path) -> None:
-    """After an error, Ctrl-C, and with a loop that nobody ends: nothing stays taken."""
+    """An error, Ctrl-C or an abandoned loop leaves no port or directory locked."""
     sockets = [socket.socket() for _ in range(3)]
     for one in sockets:
         one.bind(("127.0.0.1", 0))
@@ -69,7 +69,7 @@ def test_a_program_that_fails_ends_and_may_begin_again(tmp_path: Path) -> None:
 
 @pytest.mark.asyncio
 async def test_work_goes_on_when_its_caller_is_cancelled() -> None:
-    """As often as that happens; nobody else finds its task."""
+    """Shielded work completes however often all visible tasks are cancelled."""
     begun, may_end, ended = asyncio.Event(), asyncio.Event(), asyncio.Event()
 
     async def close() -> None:
@@ -90,7 +90,7 @@ async def test_work_goes_on_when_its_caller_is_cancelled() -> None:
 
 @pytest.mark.asyncio
 async def test_the_loops_own_way_to_make_tasks_is_kept() -> None:
-    """And asked once for each task, however many servers start."""
+    """An existing task factory is called once per task, however many servers start."""
     made = []
 
     def factory(loop: asyncio.AbstractEventLoop, work: object, **options: object) -> object:

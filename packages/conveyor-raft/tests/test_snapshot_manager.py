@@ -1,4 +1,4 @@
-"""The keeper of snapshots over a store that refuses."""
+"""Snapshot management with a failing or slow store."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ put = KeyValueCommand.put
 
 
 class FullSnapshots(MemorySnapshots):
-    """No space is left, until `full` is False."""
+    """A snapshot store that is out of space until `full` is False."""
 
     full = True
 
@@ -38,7 +38,7 @@ class FullSnapshots(MemorySnapshots):
 async def test_a_snapshot_that_cannot_be_stored_changes_nothing(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The log stays whole, the node goes on, and another is built when there is space again."""
+    """A failed snapshot keeps the log and the node intact, and is retried later."""
     monkeypatch.setattr(snapshot_keeper, "_RETRY_SECONDS", 0.0)
     storage = MemoryLogStorage()
     storage.snapshots = store = FullSnapshots()
@@ -59,14 +59,14 @@ async def test_a_snapshot_that_cannot_be_stored_changes_nothing(
 
 
 class Texts(KeyValueStateMachine):
-    """Returns text where bytes are wanted; a real one does so after ten thousand entries."""
+    """A machine whose snapshot is a string, which would normally fail after 10,000 entries."""
 
     def snapshot(self) -> Captured:
         return "text"  # type: ignore[return-value]
 
 
 async def test_a_state_machine_without_a_snapshot_is_told_what_to_return() -> None:
-    """The node stops, and its last words name the method."""
+    """A snapshot of the wrong type stops the node, with an error that says what to return."""
     async with RaftNode(RaftConfig(node_id=1), Texts()) as node:
         await node.propose(put("a", b"x"))
         with pytest.raises(ShuttingDown, match=r"failed to take a snapshot at index 3 .*bytes"):
@@ -77,7 +77,7 @@ async def test_a_state_machine_without_a_snapshot_is_told_what_to_return() -> No
 async def test_snapshots_take_a_tenth_of_the_time_at_most(
     monkeypatch: pytest.MonkeyPatch, ends: str
 ) -> None:
-    """One took two seconds: the next comes twenty later, or when the log reaches its bound."""
+    """After a 2 s snapshot, the next one waits for 20 s or until the log reaches its limit."""
     now = 1_000.0
 
     class Slow(MemorySnapshots):

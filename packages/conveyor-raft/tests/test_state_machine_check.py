@@ -1,4 +1,4 @@
-"""What is no state machine is refused when the node is made, in words that say what to change."""
+"""An invalid state machine is rejected when the node is created, with the way to fix it."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from conveyor_raft.machines.key_value import KeyValueOperation
 
 
 class AsyncApply(KeyValueStateMachine):
-    """Its results would be coroutines that nobody awaits."""
+    """A machine whose results would be coroutines that are never awaited."""
 
     async def apply(self, entry: Any) -> Any:  # type: ignore[override]
         """Apply nothing."""
 
 
 class Half:
-    """Forgets what it needs for snapshots."""
+    """A machine without the snapshot methods."""
 
     state = 0
 
@@ -36,14 +36,14 @@ class Half:
     ],
 )
 def test_mistakes_that_can_be_seen_are_refused(machine: Any, remedy: str) -> None:
-    """Each of these was accepted, and failed or lied later."""
+    """These mistakes are rejected up front, because they would otherwise fail much later."""
     with pytest.raises(TypeError, match=remedy):
         RaftNode(RaftConfig(node_id=1), machine)
 
 
 @pytest.mark.asyncio
 async def test_a_command_with_a_wrong_type_inside_is_shown() -> None:
-    """The proposer reads which command it was; the node goes on."""
+    """The error for an unencodable command shows the command, and the node keeps running."""
     async with RaftNode(RaftConfig(node_id=1), KeyValueStateMachine()) as node:
         wrong = KeyValueCommand(KeyValueOperation.PUT, "a", "text")  # type: ignore[arg-type]
         with pytest.raises(TypeError, match=r"cannot encode the command .*'a'.*bytes"):

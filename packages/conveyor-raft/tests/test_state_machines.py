@@ -1,4 +1,4 @@
-"""What a state machine may offer, on real nodes."""
+"""The required and optional methods of a state machine, on real nodes."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.asyncio
 
 
 class Counter:
-    """Three methods and a state; commands are numbers, because nothing says otherwise."""
+    """A minimal machine with three methods and a state, whose commands are plain numbers."""
 
     def __init__(self) -> None:
         self.state = 0
@@ -42,7 +42,7 @@ class Counter:
 
 
 class BatchCounter(Counter):
-    """Counts in batches, and remembers how large they were."""
+    """A counter that applies batches and records their sizes."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -60,7 +60,7 @@ class BatchCounter(Counter):
 
 
 async def test_three_methods_are_enough_in_memory() -> None:
-    """Commands without a codec, results, refusals; equal on all nodes."""
+    """A machine without a codec replicates commands, results and rejections to all nodes."""
     async with memory_cluster(3, Counter) as nodes:
         leader = await wait_for_leader(nodes)
         assert await leader.propose(5) == 5
@@ -74,7 +74,7 @@ async def test_three_methods_are_enough_in_memory() -> None:
 
 
 async def test_three_methods_are_enough_on_disk(tmp_path: Path) -> None:
-    """From the log and from a snapshot."""
+    """A minimal machine recovers from the log and from a snapshot."""
     config = RaftConfig(node_id=1, data_dir=tmp_path, snapshot_interval_entries=30)
     for run in range(1, 4):
         async with RaftNode(config, Counter()) as node:
@@ -83,7 +83,7 @@ async def test_three_methods_are_enough_on_disk(tmp_path: Path) -> None:
 
 
 async def test_a_snapshot_that_is_not_restored_is_named_with_what_to_do(tmp_path: Path) -> None:
-    """By its entry; the error of the state machine is in it."""
+    """A failed restore names the snapshot's index, the machine's error and the fix."""
     config = RaftConfig(node_id=1, data_dir=tmp_path)
     async with RaftNode(config, Counter()) as node:
         await node.propose(1)
@@ -97,7 +97,7 @@ async def test_a_snapshot_that_is_not_restored_is_named_with_what_to_do(tmp_path
 
 
 async def test_batches_give_each_proposer_its_own_outcome() -> None:
-    """Results and refusals in their places, commands of sessions between them."""
+    """Batched results and rejections reach the right proposers, also among session commands."""
     async with memory_cluster(3, BatchCounter) as nodes:
         leader = await wait_for_leader(nodes)
         async with leader.session() as session:
@@ -120,7 +120,7 @@ class Miscounting(BatchCounter):
 
 
 async def test_a_batch_without_a_result_for_each_stops_the_node() -> None:
-    """Nobody can say whose result is missing."""
+    """A batch with too few results stops the node, because they cannot be matched to entries."""
     node = RaftNode(RaftConfig(node_id=1), Miscounting())
     await node.start()
     with pytest.raises(UnknownOutcome, match="0 results for 1 entries"):

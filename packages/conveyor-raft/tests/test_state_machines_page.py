@@ -1,4 +1,4 @@
-"""The page on state machines, followed by a reader who has nothing else: each file and command."""
+"""Every file and command of docs/state-machines.md works as the page describes."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def run(command: str, folder: Path) -> subprocess.CompletedProcess[str]:
 @pytest.mark.long
 @pytest.mark.timeout(400)
 def test_the_page_can_be_followed(tmp_path: Path) -> None:
-    """Files appear in its order, commands run in its order, and say what it says they say."""
+    """The page's files and commands, taken in order, produce the output that it shows."""
     ran = []
     for kind, name, text in BLOCKS:
         if kind == "python" and name:
@@ -59,7 +59,7 @@ def test_the_page_can_be_followed(tmp_path: Path) -> None:
 
 
 def test_the_sample_of_a_large_state_works() -> None:
-    """A snapshot that is written later, of the moment at which it was taken."""
+    """A deferred snapshot contains the state at the time it was taken."""
     (sample,) = (text for kind, name, text in BLOCKS if kind == "python" and not name)
     namespace: dict[str, object] = {}
     exec(sample, namespace)

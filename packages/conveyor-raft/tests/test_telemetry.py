@@ -37,7 +37,7 @@ PARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 
 
 class Recorder:
-    """A span processor that keeps what ended."""
+    """A span processor that collects finished spans."""
 
     def __init__(self) -> None:
         self.spans: list[Any] = []
@@ -57,7 +57,7 @@ class Recorder:
 
 @pytest.fixture
 def recorder(monkeypatch: pytest.MonkeyPatch) -> Iterator[Recorder]:
-    """A provider for this test alone, in the place of the global one."""
+    """Yield a recorder for a private tracer provider that replaces the global one."""
     recorder = Recorder()
     provider = sdk.TracerProvider()
     provider.add_span_processor(recorder)
@@ -69,7 +69,7 @@ def recorder(monkeypatch: pytest.MonkeyPatch) -> Iterator[Recorder]:
 
 @pytest.mark.asyncio
 async def test_a_proposal_is_seen_on_every_node(recorder: Any) -> None:
-    """propose, replicate and commit on the leader, flush and apply on all: one trace and parent."""
+    """The leader's and the followers' spans for a proposal share one trace and one parent."""
     async with memory_cluster(3, KeyValueStateMachine) as nodes:
         leader = await wait_for_leader(nodes)
         with recorder.tracer.start_as_current_span("caller") as caller:
@@ -102,7 +102,7 @@ async def test_a_proposal_is_seen_on_every_node(recorder: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_a_frame_carries_each_trace_once(recorder: Any) -> None:
-    """Three proposals of two traces in one frame: the steps of the frame appear once in each."""
+    """If three proposals of two traces share a frame, each trace gets the frame's spans once."""
     async with memory_cluster(1, KeyValueStateMachine) as (node,):
         one, two = (recorder.tracer.start_span(name) for name in ("one", "two"))
         tasks = []
@@ -118,14 +118,13 @@ async def test_a_frame_carries_each_trace_once(recorder: Any) -> None:
 
 @pytest.mark.asyncio
 async def test_without_a_trace_nothing_is_recorded(recorder: Any) -> None:
-    """No span of the caller, no span of ours."""
     async with memory_cluster(1, KeyValueStateMachine) as (node,):
         await node.propose(KeyValueCommand.put("a", b"1"))
     assert recorder.spans == []
 
 
 def test_marks_are_bounded_and_bad_ones_do_no_harm(recorder: Any) -> None:
-    """The oldest are forgotten; garbage of a peer is no span."""
+    """The oldest trace marks are dropped, and a malformed one from a peer creates no span."""
     marks = TraceMarks(NodeId(1))
     marks.add([EntryTrace(LogIndex(n), PARENT) for n in range(10_000)], leading=False)
     marks.flushed(LogIndex(20_000))
@@ -139,7 +138,7 @@ def test_marks_are_bounded_and_bad_ones_do_no_harm(recorder: Any) -> None:
 
 
 def test_a_leader_waits_only_for_the_newest_of_its_slow_peers(recorder: Any) -> None:
-    """A peer that never answers does not make the leader remember everything."""
+    """A peer that never responds does not make the leader's trace marks grow without bound."""
     marks = TraceMarks(NodeId(1))
     for index in range(1, 301):
         key = EntryTrace(LogIndex(index), PARENT)
@@ -162,7 +161,7 @@ def test_a_leader_waits_only_for_the_newest_of_its_slow_peers(recorder: Any) -> 
 
 @pytest.mark.asyncio
 async def test_another_term_forgets_what_was_marked() -> None:
-    """An index may come to mean another entry, which belongs to nobody's trace."""
+    """A new term clears the trace marks, because an index may then refer to another entry."""
     events = EventLog(1)
     observer = Observer(Identity(ClusterId(b""), NodeId(1), Incarnation(b"")), events)
     observer.received((), [EntryTrace(LogIndex(7), PARENT)])
@@ -172,7 +171,7 @@ async def test_another_term_forgets_what_was_marked() -> None:
 
 
 def test_the_api_alone_is_enough() -> None:
-    """Without an SDK the current span does not record, and nothing is looked up further."""
+    """Without an OpenTelemetry SDK, the current span does not record."""
     assert not trace.get_current_span().is_recording()
 
 
@@ -199,7 +198,7 @@ assert not any(name.startswith("opentelemetry") for name in sys.modules)
 
 @pytest.mark.processes
 def test_without_the_api_everything_works() -> None:
-    """conveyor-raft alone installs without OpenTelemetry; its numbers are there."""
+    """conveyor-raft works and keeps its statistics without OpenTelemetry installed."""
     done = subprocess.run(
         [sys.executable, "-c", WITHOUT], capture_output=True, text=True, check=False
     )

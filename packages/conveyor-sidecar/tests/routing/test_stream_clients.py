@@ -57,7 +57,7 @@ async def test_the_switch_leaves_all_streams_to_grpc(serve) -> None:
 
 @pytest.mark.asyncio
 async def test_what_the_client_does_not_understand_goes_over_grpc(serve, monkeypatch) -> None:
-    """An unsupported server falls back to gRPC, and is not tried again for later streams."""
+    """An unsupported server falls back to gRPC, and is not retried for later streams."""
     tried = 0
 
     async def connect(endpoint: str, **_: object) -> Http2Client:
