@@ -48,7 +48,7 @@ from sdk_harness.target import ForgetfulTarget, Target, Warehouse
 SINKS = ("table", "two phases", "forgetful target")
 FAULTS = {
     "a process dies at a step": 0.004,
-    "it stands still at a step": 0.01,
+    "it stalls at a step": 0.01,
     "a statement fails": 0.006,
     "with its transaction": 0.5,
     "a commit is denied": 0.05,
@@ -175,7 +175,7 @@ class World:
 
     def _fate(self) -> bool:
         self.steps += 1
-        if self._happens("it stands still at a step"):
+        if self._happens("it stalls at a step"):
             try:
                 for _ in range(self._chance.randint(1, 4)):
                     self._turn()

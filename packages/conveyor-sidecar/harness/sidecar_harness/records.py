@@ -76,7 +76,7 @@ def names_of(frame: Frame) -> list[str]:
 
 
 def fate(stage: SimStage, name: str) -> Fate:
-    """What the stage's service does with the record."""
+    """Return the outcome of the record at the stage."""
     if not stage.poison:
         return Fate.FINE
     number = checksum(name, f"fate {stage.name}")
@@ -87,7 +87,7 @@ def fate(stage: SimStage, name: str) -> Fate:
 
 
 def outputs_of(stage: SimStage, name: str) -> list[str]:
-    """What a transform makes of a record: nothing, one or two records, seldom a large one."""
+    """Return up to two outputs of a transform for a record, occasionally a large one."""
     number = checksum(name, f"outputs {stage.name}") % 24
     if number == 23:
         return [f"{name}>{stage.name}.0!"]
@@ -125,7 +125,7 @@ def source_place(name: str) -> tuple[str, int]:
 
 
 def event_time_us(name: str) -> int:
-    """When a source record happened: in order but for `DISORDER_MS`. One in 41 is far too late."""
+    """Return the event time, out of order by up to `DISORDER_MS`. One in 41 is late."""
     partition, index = source_place(name)
     time_ms = 1_000_000 + 100 * index + checksum(partition, "skew") % 1_000
     time_ms -= checksum(name, "disorder") % DISORDER_MS
@@ -138,7 +138,7 @@ def is_late(name: str) -> bool:
 
 
 def key_of(name: str) -> int:
-    """The key hash of a record, one of four: all that comes from one source record has one key."""
+    """Return one of four key hashes, shared by all records derived from a source record."""
     return checksum(name.split(">", maxsplit=1)[0].rstrip("!"), "key") % 4 * 2_654_435_761
 
 

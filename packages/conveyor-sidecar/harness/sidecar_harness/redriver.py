@@ -1,8 +1,8 @@
-"""Somebody who redrives dead letters in a simulated world, some of them, once.
+"""Redrives some of the dead letters of a simulated world, once each.
 
-Letters lie on disk, so they outlive their sidecar. Each is sent to a sidecar that runs its stage,
-again and again until one answers that it has ended; then it is removed, and from then on the ledger
-wants to see the record's end somewhere else.
+Dead letters are on disk, so they survive their sidecar. Each is resent to a sidecar that runs its
+stage until it is acknowledged. It is then removed, and the ledger expects another outcome for the
+record.
 """
 
 from __future__ import annotations

@@ -261,7 +261,7 @@ class ServiceHost:
             report(CallFailed(effect.call_id, kind, "nobody listens"))
             return
         if self.flaky_now and effect.instance.stage == self._scenario.stuck:
-            report(CallFailed(effect.call_id, CallFailureKind.BUSY, "its target is away"))
+            report(CallFailed(effect.call_id, CallFailureKind.BUSY, "its destination is down"))
             return
         key = (report, effect.call_id)
         self._calls[key] = (effect, report)

@@ -162,7 +162,7 @@ async def run(chance: random.Random) -> int:
     for process in world.processes:
         process.host.failures = 0.0
     if not await world.live(25):
-        raise Violated("somebody leads when all is well", "nobody after 25 s")
+        raise Violated("a healthy cluster has a leader", "no leader after 25 s")
     tokens = [token for _, token in sorted(world.written.items())]
     if tokens != sorted(tokens):
         raise Violated("the register's tokens never fall", str(tokens))
