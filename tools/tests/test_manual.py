@@ -159,7 +159,10 @@ def test_the_index_lists_every_page() -> None:
     docs = ROOT / "docs"
     index = (docs / "README.md").read_text()
     pages = {str(page.relative_to(docs)) for page in docs.glob("**/*.md")} - {"README.md"}
+    index += (docs / "reference/python.md").read_text().replace("](python/", "](reference/python/")
     assert pages <= set(re.findall(r"^\| \[[^|]+\]\(([^)]+)\) \| .+ \|$", index, re.MULTILINE))
+    navigation = (ROOT / "zensical.toml").read_text()
+    assert pages <= set(re.findall(r'"([^"]+\.md)"', navigation))
 
 
 def test_the_sample_of_the_readme_sells_what_has_a_price() -> None:

@@ -227,6 +227,6 @@ def test_reads_are_part_of_the_history():
 
 def test_questions_need_answers():
     """A workload without `answer` raises NotImplementedError when asked for one."""
-    with pytest.raises(NotImplementedError, match="answers them"):
+    with pytest.raises(NotImplementedError, match="must override answer"):
         Counting().answer({}, ("a", 0))
     assert Counting().question(random.Random(1)) is None

@@ -79,7 +79,7 @@ def test_traces_travel_with_entries_only() -> None:
 def test_an_empty_or_damaged_message_is_corrupt() -> None:
     """A message without a body or with a corrupt frame raises Corrupt."""
     greeting = codec.encode_greeting(IDENTITY, NodeId(2))
-    with pytest.raises(Corrupt, match="unknown to this release"):
+    with pytest.raises(Corrupt, match="this release does not support"):
         codec.decode_message(pb.Message(term=1), greeting)
     data = bytearray(FRAMES[0].data)
     data[-1] ^= 1

@@ -83,7 +83,7 @@ def test_what_fails_has_written_nothing(tmp_path: Path) -> None:
     run = run_pipeline(source_of([*ORDERS, *strange]), save, attempts=1)
     reasons = " ".join(letter.reason for letter in run.dead_letters)
     assert "not this one" in reasons
-    assert "the file has the columns city, sum, and the row has tax, too" in reasons
+    assert "the file has the columns city, sum, but the row also has tax" in reasons
     assert texts(tmp_path) == dict.fromkeys(["all.csv", "more.csv"], "city,sum\nKöln,3\nKöln,5\n")
 
 

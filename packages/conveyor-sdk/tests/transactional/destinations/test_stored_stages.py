@@ -71,5 +71,5 @@ def test_files_and_objects_stay(tmp_path, kind):
 def test_a_delta_table_says_that_it_cannot_be_purged(tmp_path):
     from conveyor_sdk.databases import DeltaDatabase
 
-    with pytest.raises(PurgeUnsupportedError, match="DeltaDatabase cannot be purged"):
+    with pytest.raises(PurgeUnsupportedError, match="DeltaDestination cannot be purged"):
         stored_stages(DeltaDatabase(tmp_path), SHOP)
