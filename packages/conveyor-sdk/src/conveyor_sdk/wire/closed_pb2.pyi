@@ -65,6 +65,7 @@ class ClosedTransformResponse(_message.Message):
     FAILURES_FIELD_NUMBER: _builtins.int
     BATCH_ID_FIELD_NUMBER: _builtins.int
     GIVEN_OUT_FIELD_NUMBER: _builtins.int
+    ROWS_FIELD_NUMBER: _builtins.int
     batch_id: _builtins.int
     @_builtins.property
     def records(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
@@ -76,6 +77,8 @@ class ClosedTransformResponse(_message.Message):
     def failures(self) -> _containers.RepeatedCompositeFieldContainer[_record_pb2.Failure]: ...
     @_builtins.property
     def given_out(self) -> _timestamp_pb2.Timestamp: ...
+    @_builtins.property
+    def rows(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     def __init__(
         self,
         *,
@@ -85,10 +88,11 @@ class ClosedTransformResponse(_message.Message):
         failures: _abc.Iterable[_record_pb2.Failure] | None = ...,
         batch_id: _builtins.int = ...,
         given_out: _timestamp_pb2.Timestamp | None = ...,
+        rows: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["given_out", b"given_out"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch_id", b"batch_id", "failures", b"failures", "given_out", b"given_out", "parents", b"parents", "records", b"records", "routes", b"routes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch_id", b"batch_id", "failures", b"failures", "given_out", b"given_out", "parents", b"parents", "records", b"records", "routes", b"routes", "rows", b"rows"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -141,7 +145,10 @@ class ClosedSourceBatch(_message.Message):
     POSITIONS_FIELD_NUMBER: _builtins.int
     OFFSETS_FIELD_NUMBER: _builtins.int
     OVERSIZE_FIELD_NUMBER: _builtins.int
+    ROWS_FIELD_NUMBER: _builtins.int
+    FIRST_OFFSET_FIELD_NUMBER: _builtins.int
     partition: _builtins.str
+    first_offset: _builtins.int
     @_builtins.property
     def records(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     @_builtins.property
@@ -150,6 +157,8 @@ class ClosedSourceBatch(_message.Message):
     def offsets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
     def oversize(self) -> _containers.RepeatedCompositeFieldContainer[_source_pb2.Oversize]: ...
+    @_builtins.property
+    def rows(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     def __init__(
         self,
         *,
@@ -158,10 +167,12 @@ class ClosedSourceBatch(_message.Message):
         positions: _abc.Iterable[_builtins.bytes] | None = ...,
         offsets: _abc.Iterable[_builtins.int] | None = ...,
         oversize: _abc.Iterable[_source_pb2.Oversize] | None = ...,
+        rows: _abc.Iterable[_builtins.int] | None = ...,
+        first_offset: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["offsets", b"offsets", "oversize", b"oversize", "partition", b"partition", "positions", b"positions", "records", b"records"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_offset", b"first_offset", "offsets", b"offsets", "oversize", b"oversize", "partition", b"partition", "positions", b"positions", "records", b"records", "rows", b"rows"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

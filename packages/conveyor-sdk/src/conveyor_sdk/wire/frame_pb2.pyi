@@ -436,6 +436,7 @@ class Data(_message.Message):
     ORIGINS_FIELD_NUMBER: _builtins.int
     ATTEMPT_FIELD_NUMBER: _builtins.int
     TRACEPARENT_FIELD_NUMBER: _builtins.int
+    ROWS_FIELD_NUMBER: _builtins.int
     BODY_FIELD_NUMBER: _builtins.int
     lane: _builtins.int
     sequence: _builtins.int
@@ -455,6 +456,8 @@ class Data(_message.Message):
     """The delivery attempt at the consuming stage. 0 is treated as 1."""
     traceparent: _builtins.str
     """W3C trace context. There is one span per frame."""
+    rows: _builtins.bytes
+    """u32: the number of rows of a table, otherwise 0."""
     body: _builtins.bytes
     """Concatenated serialized `records` fields (field 2: 0x12, length, record), which can be copied
     unchanged into a request to a service.
@@ -478,11 +481,12 @@ class Data(_message.Message):
         origins: _abc.Iterable[_builtins.bytes] | None = ...,
         attempt: _builtins.int = ...,
         traceparent: _builtins.str = ...,
+        rows: _builtins.bytes = ...,
         body: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "body", b"body", "count", b"count", "key_hashes", b"key_hashes", "lane", b"lane", "lengths", b"lengths", "offsets", b"offsets", "origin_indexes", b"origin_indexes", "origins", b"origins", "paths", b"paths", "producer_term", b"producer_term", "sequence", b"sequence", "traceparent", b"traceparent"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "body", b"body", "count", b"count", "key_hashes", b"key_hashes", "lane", b"lane", "lengths", b"lengths", "offsets", b"offsets", "origin_indexes", b"origin_indexes", "origins", b"origins", "paths", b"paths", "producer_term", b"producer_term", "rows", b"rows", "sequence", b"sequence", "traceparent", b"traceparent"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

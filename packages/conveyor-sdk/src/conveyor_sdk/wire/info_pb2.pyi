@@ -148,6 +148,7 @@ class ServiceDescription(_message.Message):
     PREPARED_TIMEOUT_FIELD_NUMBER: _builtins.int
     DATABASE_FIELD_NUMBER: _builtins.int
     COMMIT_MARKS_FIELD_NUMBER: _builtins.int
+    ACCEPTS_TABLES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """The name that manifests refer to."""
     kind: Global___Kind.ValueType
@@ -190,6 +191,8 @@ class ServiceDescription(_message.Message):
     """Transactional services only: the service reads `progress` in requests, and receives redriven
     records under their original record IDs.
     """
+    accepts_tables: _builtins.bool
+    """Transforms and sinks only: the service accepts tables as well as single records."""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
@@ -228,10 +231,11 @@ class ServiceDescription(_message.Message):
         prepared_timeout: _duration_pb2.Duration | None = ...,
         database: _builtins.str = ...,
         commit_marks: _builtins.bool = ...,
+        accepts_tables: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["call_timeout", b"call_timeout", "prepared_timeout", b"prepared_timeout"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch_bytes_max", b"batch_bytes_max", "batch_records_max", b"batch_records_max", "bounded", b"bounded", "call_timeout", b"call_timeout", "commit_marks", b"commit_marks", "concurrency_max", b"concurrency_max", "database", b"database", "hears_of_end", b"hears_of_end", "idempotent", b"idempotent", "kind", b"kind", "labels", b"labels", "name", b"name", "no_partitions", b"no_partitions", "partitions", b"partitions", "prepared_timeout", b"prepared_timeout", "push", b"push", "stable_offsets", b"stable_offsets", "transactional", b"transactional", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_tables", b"accepts_tables", "batch_bytes_max", b"batch_bytes_max", "batch_records_max", b"batch_records_max", "bounded", b"bounded", "call_timeout", b"call_timeout", "commit_marks", b"commit_marks", "concurrency_max", b"concurrency_max", "database", b"database", "hears_of_end", b"hears_of_end", "idempotent", b"idempotent", "kind", b"kind", "labels", b"labels", "name", b"name", "no_partitions", b"no_partitions", "partitions", b"partitions", "prepared_timeout", b"prepared_timeout", "push", b"push", "stable_offsets", b"stable_offsets", "transactional", b"transactional", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

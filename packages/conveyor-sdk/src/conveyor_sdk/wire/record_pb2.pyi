@@ -4,6 +4,7 @@ isort:skip_file
 Messages shared by all services: records, call context, per-record failures and credit."""
 
 from collections import abc as _abc
+from conveyor_sdk.wire import tables_pb2 as _tables_pb2
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import duration_pb2 as _duration_pb2
 from google.protobuf import message as _message
@@ -39,6 +40,10 @@ class _FailureKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_FailureKi
     """The record was not processed and is redelivered immediately. Allowed only if the call has a
     timeout.
     """
+    FAILURE_KIND_ROWS: _FailureKind.ValueType  # 5
+    """Tables only: `Failure.rows` become dead letters, and the table is redelivered without them.
+    Does not count as an attempt.
+    """
 
 class FailureKind(_FailureKind, metaclass=_FailureKindEnumTypeWrapper): ...
 
@@ -53,6 +58,10 @@ FAILURE_KIND_BUSY: FailureKind.ValueType  # 3
 FAILURE_KIND_NOT_BEGUN: FailureKind.ValueType  # 4
 """The record was not processed and is redelivered immediately. Allowed only if the call has a
 timeout.
+"""
+FAILURE_KIND_ROWS: FailureKind.ValueType  # 5
+"""Tables only: `Failure.rows` become dead letters, and the table is redelivered without them.
+Does not count as an attempt.
 """
 Global___FailureKind: _TypeAlias = FailureKind  # noqa: Y015
 
@@ -87,11 +96,16 @@ class Record(_message.Message):
     TYPE_FIELD_NUMBER: _builtins.int
     HEADERS_FIELD_NUMBER: _builtins.int
     EVENT_TIME_FIELD_NUMBER: _builtins.int
+    TABLE_FIELD_NUMBER: _builtins.int
+    SKIPPED_ROWS_FIELD_NUMBER: _builtins.int
+    ROW_SCHEMA_FIELD_NUMBER: _builtins.int
     payload: _builtins.bytes
     key: _builtins.bytes
     """Keyed edges partition and order records by this key."""
     type: _builtins.str
     """A user-defined name for the payload's type."""
+    row_schema: _builtins.bytes
+    """Only for a dead-lettered row: the serialized Arrow schema that restores its column types."""
     @_builtins.property
     def headers(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Visible to conditions and masks."""
@@ -99,6 +113,14 @@ class Record(_message.Message):
     @_builtins.property
     def event_time(self) -> _timestamp_pb2.Timestamp:
         """Defaults to the ingestion time."""
+
+    @_builtins.property
+    def table(self) -> _tables_pb2.TableInfo:
+        """Set if the record is a table."""
+
+    @_builtins.property
+    def skipped_rows(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Tables only: the indexes of rows that are already dead letters. The service must ignore them."""
 
     def __init__(
         self,
@@ -108,10 +130,13 @@ class Record(_message.Message):
         type: _builtins.str = ...,
         headers: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         event_time: _timestamp_pb2.Timestamp | None = ...,
+        table: _tables_pb2.TableInfo | None = ...,
+        skipped_rows: _abc.Iterable[_builtins.int] | None = ...,
+        row_schema: _builtins.bytes = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["event_time", b"event_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["event_time", b"event_time", "table", b"table"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["event_time", b"event_time", "headers", b"headers", "key", b"key", "payload", b"payload", "type", b"type"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["event_time", b"event_time", "headers", b"headers", "key", b"key", "payload", b"payload", "row_schema", b"row_schema", "skipped_rows", b"skipped_rows", "table", b"table", "type", b"type"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -157,6 +182,8 @@ class Call(_message.Message):
     SEEKS_FIELD_NUMBER: _builtins.int
     MANIFEST_STAGE_FIELD_NUMBER: _builtins.int
     DEAD_LETTER_ROUTES_FIELD_NUMBER: _builtins.int
+    TABLE_OUTPUT_FIELD_NUMBER: _builtins.int
+    LAST_ATTEMPT_FIELD_NUMBER: _builtins.int
     service: _builtins.str
     """The service being called. Respond with UNIMPLEMENTED if the process has no service of this
     name.
@@ -188,6 +215,10 @@ class Call(_message.Message):
     """If true, an output can be dead-lettered at this stage by setting its route to "!" followed by a
     reason, a line feed and a detail.
     """
+    table_output: _tables_pb2.TableOutput.ValueType
+    """Sources and transforms: whether to emit tables or rows."""
+    last_attempt: _builtins.bool
+    """A record that fails with RETRY in this call becomes a dead letter."""
     @_builtins.property
     def config(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """The service document's config, overridden by the stage's config."""
@@ -219,10 +250,12 @@ class Call(_message.Message):
         seeks: _builtins.int = ...,
         manifest_stage: _builtins.str = ...,
         dead_letter_routes: _builtins.bool = ...,
+        table_output: _tables_pb2.TableOutput.ValueType = ...,
+        last_attempt: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["timeout", b"timeout", "watermark", b"watermark"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_term", b"assignment_term", "attempt", b"attempt", "config", b"config", "database", b"database", "dead_letter_routes", b"dead_letter_routes", "incarnation", b"incarnation", "manifest_stage", b"manifest_stage", "pipeline", b"pipeline", "seeks", b"seeks", "service", b"service", "sidecar", b"sidecar", "stage", b"stage", "timeout", b"timeout", "watermark", b"watermark"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_term", b"assignment_term", "attempt", b"attempt", "config", b"config", "database", b"database", "dead_letter_routes", b"dead_letter_routes", "incarnation", b"incarnation", "last_attempt", b"last_attempt", "manifest_stage", b"manifest_stage", "pipeline", b"pipeline", "seeks", b"seeks", "service", b"service", "sidecar", b"sidecar", "stage", b"stage", "table_output", b"table_output", "timeout", b"timeout", "watermark", b"watermark"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -238,6 +271,7 @@ class Failure(_message.Message):
     DETAIL_FIELD_NUMBER: _builtins.int
     RETRY_AFTER_FIELD_NUMBER: _builtins.int
     SHARED_FIELD_NUMBER: _builtins.int
+    ROWS_FIELD_NUMBER: _builtins.int
     index: _builtins.int
     """The index of the failed record in the request."""
     kind: Global___FailureKind.ValueType
@@ -250,6 +284,10 @@ class Failure(_message.Message):
     """
     @_builtins.property
     def retry_after(self) -> _duration_pb2.Duration: ...
+    @_builtins.property
+    def rows(self) -> _containers.RepeatedCompositeFieldContainer[_tables_pb2.RowFailure]:
+        """With ROWS: at least one row of the table."""
+
     def __init__(
         self,
         *,
@@ -259,10 +297,11 @@ class Failure(_message.Message):
         detail: _builtins.str = ...,
         retry_after: _duration_pb2.Duration | None = ...,
         shared: _builtins.bool = ...,
+        rows: _abc.Iterable[_tables_pb2.RowFailure] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["retry_after", b"retry_after"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["detail", b"detail", "index", b"index", "kind", b"kind", "reason", b"reason", "retry_after", b"retry_after", "shared", b"shared"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["detail", b"detail", "index", b"index", "kind", b"kind", "reason", b"reason", "retry_after", b"retry_after", "rows", b"rows", "shared", b"shared"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -5,6 +5,7 @@ A source reads records into Conveyor."""
 
 from collections import abc as _abc
 from conveyor_sdk.wire import record_pb2 as _record_pb2
+from conveyor_sdk.wire import tables_pb2 as _tables_pb2
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import duration_pb2 as _duration_pb2
 from google.protobuf import message as _message
@@ -69,12 +70,17 @@ class OpenPartition(_message.Message):
     ASSIGNMENT_TERM_FIELD_NUMBER: _builtins.int
     FROM_START_FIELD_NUMBER: _builtins.int
     LOG_IDENTITY_FIELD_NUMBER: _builtins.int
+    CUT_PLAN_FIELD_NUMBER: _builtins.int
     partition: _builtins.str
     resume: _builtins.bytes
     assignment_term: _builtins.int
     from_start: _builtins.bool
     log_identity: _builtins.bytes
     """The `LogProgress.log_identity` that applies to `resume`."""
+    @_builtins.property
+    def cut_plan(self) -> _tables_pb2.CutPlan:
+        """Applies to the rows from `resume` on."""
+
     def __init__(
         self,
         *,
@@ -83,10 +89,11 @@ class OpenPartition(_message.Message):
         assignment_term: _builtins.int = ...,
         from_start: _builtins.bool = ...,
         log_identity: _builtins.bytes = ...,
+        cut_plan: _tables_pb2.CutPlan | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["cut_plan", b"cut_plan"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_term", b"assignment_term", "from_start", b"from_start", "log_identity", b"log_identity", "partition", b"partition", "resume", b"resume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_term", b"assignment_term", "cut_plan", b"cut_plan", "from_start", b"from_start", "log_identity", b"log_identity", "partition", b"partition", "resume", b"resume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -182,7 +189,11 @@ class SourceBatch(_message.Message):
     POSITIONS_FIELD_NUMBER: _builtins.int
     OFFSETS_FIELD_NUMBER: _builtins.int
     OVERSIZE_FIELD_NUMBER: _builtins.int
+    ROWS_FIELD_NUMBER: _builtins.int
+    FIRST_OFFSET_FIELD_NUMBER: _builtins.int
     partition: _builtins.str
+    first_offset: _builtins.int
+    """With `rows`: the offset of the cut's first row."""
     @_builtins.property
     def records(self) -> _containers.RepeatedCompositeFieldContainer[_record_pb2.Record]: ...
     @_builtins.property
@@ -202,6 +213,13 @@ class SourceBatch(_message.Message):
     def oversize(self) -> _containers.RepeatedCompositeFieldContainer[Global___Oversize]:
         """Placeholders for records that cannot be sent."""
 
+    @_builtins.property
+    def rows(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Set if the batch is one cut: a table, or its key buckets, and nothing else. rows[i] is the
+        number of rows in records[i]. Requires `stable_offsets`; `offsets` are those of the cut's last
+        rows.
+        """
+
     def __init__(
         self,
         *,
@@ -210,10 +228,12 @@ class SourceBatch(_message.Message):
         positions: _abc.Iterable[_builtins.bytes] | None = ...,
         offsets: _abc.Iterable[_builtins.int] | None = ...,
         oversize: _abc.Iterable[Global___Oversize] | None = ...,
+        rows: _abc.Iterable[_builtins.int] | None = ...,
+        first_offset: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["offsets", b"offsets", "oversize", b"oversize", "partition", b"partition", "positions", b"positions", "records", b"records"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_offset", b"first_offset", "offsets", b"offsets", "oversize", b"oversize", "partition", b"partition", "positions", b"positions", "records", b"records", "rows", b"rows"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -27,7 +27,7 @@ from conveyor_sdk.wire import record_pb2 as conveyor__sdk_dot_wire_dot_record__p
 from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!conveyor_sdk/wire/transform.proto\x12\x13\x63onveyor.service.v1\x1a conveyor_sdk/wire/progress.proto\x1a\x1e\x63onveyor_sdk/wire/record.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd0\x01\n\x10TransformRequest\x12\'\n\x04\x63\x61ll\x18\x01 \x01(\x0b\x32\x19.conveyor.service.v1.Call\x12,\n\x07records\x18\x02 \x03(\x0b\x32\x1b.conveyor.service.v1.Record\x12\x0f\n\x07lineage\x18\x03 \x01(\x0c\x12\x10\n\x08\x62\x61tch_id\x18\x04 \x01(\x04\x12\r\n\x05\x65nded\x18\x06 \x01(\x0c\x12\x33\n\x08progress\x18\x07 \x01(\x0b\x32!.conveyor.service.v1.CallProgress\"\xd3\x01\n\x11TransformResponse\x12,\n\x07records\x18\x02 \x03(\x0b\x32\x1b.conveyor.service.v1.Record\x12\x0f\n\x07parents\x18\x03 \x03(\r\x12\x0e\n\x06routes\x18\x04 \x03(\t\x12.\n\x08\x66\x61ilures\x18\x05 \x03(\x0b\x32\x1c.conveyor.service.v1.Failure\x12\x10\n\x08\x62\x61tch_id\x18\x06 \x01(\x04\x12-\n\tgiven_out\x18\x07 \x01(\x0b\x32\x1a.google.protobuf.Timestamp2\xc9\x01\n\tTransform\x12X\n\x07Process\x12%.conveyor.service.v1.TransformRequest\x1a&.conveyor.service.v1.TransformResponse\x12\x62\n\rProcessStream\x12%.conveyor.service.v1.TransformRequest\x1a&.conveyor.service.v1.TransformResponse(\x01\x30\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!conveyor_sdk/wire/transform.proto\x12\x13\x63onveyor.service.v1\x1a conveyor_sdk/wire/progress.proto\x1a\x1e\x63onveyor_sdk/wire/record.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd0\x01\n\x10TransformRequest\x12\'\n\x04\x63\x61ll\x18\x01 \x01(\x0b\x32\x19.conveyor.service.v1.Call\x12,\n\x07records\x18\x02 \x03(\x0b\x32\x1b.conveyor.service.v1.Record\x12\x0f\n\x07lineage\x18\x03 \x01(\x0c\x12\x10\n\x08\x62\x61tch_id\x18\x04 \x01(\x04\x12\r\n\x05\x65nded\x18\x06 \x01(\x0c\x12\x33\n\x08progress\x18\x07 \x01(\x0b\x32!.conveyor.service.v1.CallProgress\"\xe1\x01\n\x11TransformResponse\x12,\n\x07records\x18\x02 \x03(\x0b\x32\x1b.conveyor.service.v1.Record\x12\x0f\n\x07parents\x18\x03 \x03(\r\x12\x0e\n\x06routes\x18\x04 \x03(\t\x12.\n\x08\x66\x61ilures\x18\x05 \x03(\x0b\x32\x1c.conveyor.service.v1.Failure\x12\x10\n\x08\x62\x61tch_id\x18\x06 \x01(\x04\x12-\n\tgiven_out\x18\x07 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0c\n\x04rows\x18\x08 \x03(\r2\xc9\x01\n\tTransform\x12X\n\x07Process\x12%.conveyor.service.v1.TransformRequest\x1a&.conveyor.service.v1.TransformResponse\x12\x62\n\rProcessStream\x12%.conveyor.service.v1.TransformRequest\x1a&.conveyor.service.v1.TransformResponse(\x01\x30\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -37,7 +37,7 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_TRANSFORMREQUEST']._serialized_start=158
   _globals['_TRANSFORMREQUEST']._serialized_end=366
   _globals['_TRANSFORMRESPONSE']._serialized_start=369
-  _globals['_TRANSFORMRESPONSE']._serialized_end=580
-  _globals['_TRANSFORM']._serialized_start=583
-  _globals['_TRANSFORM']._serialized_end=784
+  _globals['_TRANSFORMRESPONSE']._serialized_end=594
+  _globals['_TRANSFORM']._serialized_start=597
+  _globals['_TRANSFORM']._serialized_end=798
 # @@protoc_insertion_point(module_scope)

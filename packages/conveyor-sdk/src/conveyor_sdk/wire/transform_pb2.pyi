@@ -74,6 +74,7 @@ class TransformResponse(_message.Message):
     FAILURES_FIELD_NUMBER: _builtins.int
     BATCH_ID_FIELD_NUMBER: _builtins.int
     GIVEN_OUT_FIELD_NUMBER: _builtins.int
+    ROWS_FIELD_NUMBER: _builtins.int
     batch_id: _builtins.int
     @_builtins.property
     def records(self) -> _containers.RepeatedCompositeFieldContainer[_record_pb2.Record]: ...
@@ -97,6 +98,10 @@ class TransformResponse(_message.Message):
         response or earlier. The watermark of downstream stages is held at this time.
         """
 
+    @_builtins.property
+    def rows(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Empty, or one per record: its number of rows if it is a table, otherwise 0."""
+
     def __init__(
         self,
         *,
@@ -106,10 +111,11 @@ class TransformResponse(_message.Message):
         failures: _abc.Iterable[_record_pb2.Failure] | None = ...,
         batch_id: _builtins.int = ...,
         given_out: _timestamp_pb2.Timestamp | None = ...,
+        rows: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["given_out", b"given_out"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch_id", b"batch_id", "failures", b"failures", "given_out", b"given_out", "parents", b"parents", "records", b"records", "routes", b"routes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch_id", b"batch_id", "failures", b"failures", "given_out", b"given_out", "parents", b"parents", "records", b"records", "routes", b"routes", "rows", b"rows"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
