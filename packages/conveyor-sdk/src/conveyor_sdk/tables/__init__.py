@@ -1,0 +1,6 @@
+"""Tables: rows in Arrow format, and operators that compute on their columns."""
+
+import lazy_loader
+
+# `__init__.pyi` lists the names. Each module is imported when one of its names is first used.
+__getattr__, __dir__, __all__ = lazy_loader.attach_stub(__name__, __file__)
