@@ -3,7 +3,7 @@ cimport cython
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 cdef int _PAYLOAD, _KEY, _TYPE, _HEADER, _EVENT_TIME, _HEADER_NAME, _HEADER_TEXT
-cdef int _SECONDS, _NANOS, _RECORDS
+cdef int _SECONDS, _NANOS, _RECORDS, _TABLE, _ROWS, _KEY_COLUMN, _TIME_COLUMN
 cdef uint64_t _U64
 
 @cython.locals(end=Py_ssize_t)
@@ -41,6 +41,8 @@ cdef bint _is_text(const unsigned char* data, Py_ssize_t at, Py_ssize_t end) noe
 @cython.locals(tag=int, stop=Py_ssize_t)
 cdef bint _is_header(const unsigned char* data, Py_ssize_t at, Py_ssize_t end) noexcept nogil
 cdef bint _is_time(const unsigned char* data, Py_ssize_t at, Py_ssize_t end) noexcept nogil
+@cython.locals(tag=int, stop=Py_ssize_t)
+cdef bint _is_table(const unsigned char* data, Py_ssize_t at, Py_ssize_t end) noexcept nogil
 @cython.locals(tag=int, stop=Py_ssize_t)
 cdef bint _is_record(const unsigned char* data, Py_ssize_t at, Py_ssize_t end) noexcept nogil
 @cython.locals(count=Py_ssize_t)

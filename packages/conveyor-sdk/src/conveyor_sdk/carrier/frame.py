@@ -4,8 +4,9 @@ Parsing and rebuilding records in Python costs about fifty times as much as movi
 frame has three parts:
 
 - The *header* has plain fields: lane, sequence, term and count.
-- The *index* has columns with one unsigned integer per record: length, origin, offset, path and, on
-  keyed edges, the key's hash. They are stored as `bytes` and read through `memoryview.cast`.
+- The *index* has columns with one unsigned integer per record: length, origin, offset, path, the
+  key's hash on keyed edges, and a table's number of rows. They are stored as `bytes` and read
+  through `memoryview.cast`.
 - The *body* has the records as they appear in a request to a service: a run of `records` fields
   (0x12, length, record).
 
@@ -28,7 +29,7 @@ The engine, the simulator and every transport use this codec.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from itertools import accumulate
@@ -81,6 +82,7 @@ _SEQUENCE_TAG, _COUNT_TAG = bytes([2 << 3]), bytes([4 << 3])
 _LENGTHS_TAG, _ORIGIN_INDEXES_TAG = bytes([5 << 3 | 2]), bytes([6 << 3 | 2])
 _OFFSETS_TAG, _PATHS_TAG, _KEY_HASHES_TAG = (bytes([number << 3 | 2]) for number in (7, 8, 9))
 _TRACEPARENT_TAG = bytes([12 << 3 | 2])
+_ROWS_TAG = bytes([13 << 3 | 2])
 _BODY_TAG = bytes([15 << 3 | 2])
 _DATA_TAG = bytes([3 << 3 | 2])
 
@@ -104,6 +106,8 @@ class Frame:
         producer_term: The assignment term of the producing instance.
         attempt: The delivery attempt of these records at the consuming stage, starting at 1.
         traceparent: The W3C trace context, or an empty string.
+        rows_column: u32. Each table's number of rows, and 0 for other records. Empty if and only if
+            there are no tables.
     """
 
     count: int
@@ -119,6 +123,7 @@ class Frame:
     producer_term: int = 0
     attempt: int = 1
     traceparent: str = ""
+    rows_column: bytes = b""
 
     @property
     def lengths(self) -> Column:
@@ -146,6 +151,25 @@ class Frame:
         return read_u64(self.key_hashes_column) if self.key_hashes_column else None
 
     @property
+    def table_rows(self) -> Column:
+        """Each record's number of rows if it is a table, otherwise 0."""
+        return read_u32(self.rows_column or bytes(4 * self.count))
+
+    @property
+    def rows(self) -> int:
+        """The number of rows. A record that is not a table is one row."""
+        if not self.rows_column:
+            return self.count
+        return sum([rows or 1 for rows in read_u32(self.rows_column)])
+
+    def rows_at(self, indices: Collection[int]) -> int:
+        """Return the number of rows in the records at `indices`."""
+        if not self.rows_column:
+            return len(indices)
+        rows = read_u32(self.rows_column)
+        return sum([rows[index] or 1 for index in indices])
+
+    @property
     def size(self) -> int:
         """The total size of the body and the columns, in bytes."""
         return (
@@ -155,6 +179,7 @@ class Frame:
             + len(self.offsets_column)
             + len(self.paths_column)
             + len(self.key_hashes_column)
+            + len(self.rows_column)
         )
 
     def starts(self) -> list[int]:
@@ -189,6 +214,7 @@ class Frame:
             producer_term,
             self.attempt,
             self.traceparent,
+            self.rows_column,
         )
 
     def with_key_hashes(self, hashes: Iterable[int]) -> Frame:
@@ -214,6 +240,7 @@ class Frame:
             paths_column=pick("Q", self.paths_column, indices),
             key_hashes_column=pick("Q", self.key_hashes_column, indices),
             body=b"".join([body[starts[i] : starts[i + 1]] for i in indices]),
+            rows_column=self.rows_column and if_tables(pick("I", self.rows_column, indices)),
         )
 
     def _part(self, first: int, end: int) -> Frame:
@@ -229,6 +256,7 @@ class Frame:
             paths_column=self.paths_column[8 * first : 8 * end],
             key_hashes_column=self.key_hashes_column[8 * first : 8 * end],
             body=self.body[start:stop],
+            rows_column=self.rows_column and if_tables(self.rows_column[4 * first : 4 * end]),
         )
 
     def split(self, records_max: int, bytes_max: int) -> list[Frame]:
@@ -269,6 +297,8 @@ class Frame:
         ):
             if value:
                 parts += (tag, varint(len(value)), value)
+        if self.rows_column:
+            parts += (_ROWS_TAG, varint(len(self.rows_column)), self.rows_column)
         parts += (_BODY_TAG, varint(len(self.body)))
         return b"".join(parts), self.body
 
@@ -302,6 +332,7 @@ class Frame:
             producer_term=data.producer_term,
             attempt=data.attempt or 1,
             traceparent=data.traceparent,
+            rows_column=data.rows,
         )
         check_frame(frame)
         return frame
@@ -339,6 +370,10 @@ def check_frame(frame: Frame) -> None:
         raise MalformedFrame(
             f"column lengths has {len(frame.lengths_column)} bytes; "
             f"{count} records need {count * 4}"
+        )
+    if frame.rows_column and len(frame.rows_column) != count * 4:
+        raise MalformedFrame(
+            f"column rows has {len(frame.rows_column)} bytes; {count} records need {count * 4}"
         )
     total = sum_u32(frame.lengths_column)
     if total != len(frame.body):
@@ -415,6 +450,7 @@ def merge_frames(frames: Sequence[Frame]) -> Frame:
             indexes.append(write_u32([renumbered[i] for i in frame.origin_indexes]))
     paths = any(frame.paths_column for frame in frames)
     keyed = all(frame.key_hashes_column or not frame.count for frame in frames)
+    tables = any([frame.rows_column for frame in frames])  # noqa: C419 - A list is faster.
     return Frame(
         count=sum([frame.count for frame in frames]),
         lengths_column=b"".join([frame.lengths_column for frame in frames]),
@@ -428,6 +464,9 @@ def merge_frames(frames: Sequence[Frame]) -> Frame:
         body=b"".join([frame.body for frame in frames]),
         attempt=max([frame.attempt for frame in frames]),
         traceparent=first.traceparent,
+        rows_column=(
+            b"".join([f.rows_column or bytes(4 * f.count) for f in frames]) if tables else b""
+        ),
     )
 
 
@@ -441,6 +480,11 @@ def lane_message(control: frame_pb2.LaneMessage | None, frames: Iterable[Frame])
         head, body = frame.wire_parts()
         parts += (_DATA_TAG, varint(len(head) + len(body)), head, body)
     return parts
+
+
+def if_tables(rows: bytes) -> bytes:
+    """Return a column of row counts, or an empty one if no record is a table."""
+    return rows if any(rows) else b""
 
 
 def pick(code: str, column: bytes, indices: Sequence[int]) -> bytes:

@@ -12,10 +12,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-# Protobuf tags (number << 3 | wire type) for the fields of `Record`, of its headers and event time,
-# and for the field that contains it.
+# Protobuf tags (number << 3 | wire type) for the fields of `Record`, of its headers, event time
+# and table, and for the field that contains it.
 _PAYLOAD, _KEY, _TYPE, _HEADER, _EVENT_TIME = 0x0A, 0x12, 0x1A, 0x22, 0x2A
+_TABLE = 0x32
 _HEADER_NAME, _HEADER_TEXT = 0x0A, 0x12
+_ROWS, _KEY_COLUMN, _TIME_COLUMN = 0x08, 0x12, 0x1A
 _SECONDS, _NANOS = 0x08, 0x10
 _RECORDS = 0x12
 
@@ -317,6 +319,19 @@ def _is_time(data: bytes, at: int, end: int) -> bool:
     return True
 
 
+def _is_table(data: bytes, at: int, end: int) -> bool:
+    """Return whether these bytes are a `TableInfo`."""
+    while at < end:
+        tag = data[at]
+        stop = _number_end(data, at + 1, end) if tag == _ROWS else _end(data, at + 1, end)
+        if not stop or tag not in (_ROWS, _KEY_COLUMN, _TIME_COLUMN):
+            return False
+        if tag != _ROWS and not _is_text(data, _start(data, at + 1), stop):
+            return False
+        at = stop
+    return True
+
+
 def _is_record(data: bytes, at: int, end: int) -> bool:
     """Return whether these bytes are a `Record` with only known fields."""
     while at < end:
@@ -333,7 +348,9 @@ def _is_record(data: bytes, at: int, end: int) -> bool:
         elif tag == _EVENT_TIME:
             if not _is_time(data, _start(data, at + 1), stop):
                 return False
-        elif tag not in (_PAYLOAD, _KEY):
+        elif tag not in (_PAYLOAD, _KEY) and (
+            tag != _TABLE or not _is_table(data, _start(data, at + 1), stop)
+        ):
             return False
         at = stop
     return True

@@ -9,12 +9,22 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import lru_cache
 
-from conveyor_sdk.carrier.columns import is_uniform, read_u64, write_u64
-from conveyor_sdk.carrier.frame import Frame, check_frame, pick
+from conveyor_sdk.carrier.columns import is_uniform, read_u32, read_u64, write_u64
+from conveyor_sdk.carrier.frame import Frame, check_frame, if_tables, pick
 from conveyor_sdk.carrier.lineage import mix, output_paths
+from conveyor_sdk.carrier.table_paths import table_output_paths
 
 
-def derive(inputs: Frame, body: bytes, lengths: bytes, parents: Sequence[int], stage: str) -> Frame:
+def derive(
+    inputs: Frame,
+    body: bytes,
+    lengths: bytes,
+    parents: Sequence[int],
+    stage: str,
+    *,
+    rows: bytes = b"",
+    by_key: bool = False,
+) -> Frame:
     """Build the frame of a transform's outputs. It has attempt 1 and is not on a lane.
 
     Args:
@@ -23,6 +33,8 @@ def derive(inputs: Frame, body: bytes, lengths: bytes, parents: Sequence[int], s
         lengths: The u32 column of their sizes.
         parents: The index of each output's input. A `range` over all inputs is fastest.
         stage: The ID of the transform's stage.
+        rows: The u32 column of their numbers of rows, if some are tables.
+        by_key: Whether the stage splits its tables into key buckets.
 
     Raises:
         MalformedFrame: The arguments are inconsistent.
@@ -37,13 +49,17 @@ def derive(inputs: Frame, body: bytes, lengths: bytes, parents: Sequence[int], s
         origins=inputs.origins,
         body=body,
         traceparent=inputs.traceparent,
+        rows_column=rows and if_tables(rows),
     )
     check_frame(frame)
+    if frame.rows_column:
+        paths = table_output_paths(parents, inputs.paths, read_u32(rows), stage, by_key=by_key)
+        frame.paths_column = write_u64(paths)
     return frame
 
 
 def derive_one(parent: Frame, body: bytes, stage: str, traceparent: str) -> Frame:
-    """Like `derive`, for a single output of a single record.
+    """Like `derive`, for a single output of a single record. The output is not a table.
 
     Args:
         parent: The input record.

@@ -68,6 +68,7 @@ class TransformAnswer:
         batch_id: The request's batch ID.
         given_out_us: The time up to which all windows are emitted, in microseconds of Unix time, or
             None if it was not reported.
+        rows: Empty, or a u32 column with each table's number of rows and 0 for other records.
     """
 
     body: bytes
@@ -77,6 +78,7 @@ class TransformAnswer:
     failures: Sequence[record_pb2.Failure]
     batch_id: int
     given_out_us: int | None = None
+    rows: bytes = b""
 
 
 @dataclass(slots=True)
@@ -101,6 +103,8 @@ class SourceRecords:
         positions: The position to resume after each record. Empty if `offsets` is used.
         offsets: Each record's stable offset. Empty if `positions` is used.
         oversize: Descriptions of the records that were too large to send.
+        rows: If the batch is a cut, a u32 column with the number of rows of each of its tables.
+        first_offset: If the batch is a cut, the offset of its first row.
     """
 
     partition: str
@@ -109,6 +113,8 @@ class SourceRecords:
     positions: Sequence[bytes]
     offsets: Sequence[int]
     oversize: Sequence[source_pb2.Oversize]
+    rows: bytes = b""
+    first_offset: int = 0
 
 
 def split_transform_response(data: bytes, *, opened: bool = True) -> TransformAnswer:
@@ -167,6 +173,7 @@ def _transform_answer(
         failures=message.failures[:],
         batch_id=message.batch_id,
         given_out_us=message.given_out.ToMicroseconds() if message.HasField("given_out") else None,
+        rows=write_u32(message.rows) if message.rows else b"",
     )
 
 
@@ -322,6 +329,8 @@ def source_records(
         positions=batch.positions[:],
         offsets=read_u64(offsets or write_u64(batch.offsets)),
         oversize=batch.oversize[:],
+        rows=write_u32(batch.rows) if batch.rows else b"",
+        first_offset=batch.first_offset,
     )
 
 

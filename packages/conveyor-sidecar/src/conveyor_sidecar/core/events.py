@@ -110,6 +110,7 @@ class Outputs:
         routes: Either empty, or a stage ID per record, where "" means every matching edge.
         key_hashes: A u64 column, if an outgoing edge is keyed.
         traceparent: The call's trace context, which the outputs inherit.
+        rows: Empty, or a u32 column with each table's number of rows and 0 for other records.
     """
 
     body: bytes
@@ -118,6 +119,7 @@ class Outputs:
     routes: Sequence[str] = ()
     key_hashes: bytes = b""
     traceparent: str = ""
+    rows: bytes = b""
 
 
 @dataclass(slots=True)

@@ -89,6 +89,7 @@ def without_records(outputs: Outputs, parents: set[int]) -> Outputs:
         key_hashes_column=outputs.key_hashes,
         origins=(),
         body=outputs.body,
+        rows_column=outputs.rows,
     ).select(kept)
     return Outputs(
         column.body,
@@ -97,6 +98,7 @@ def without_records(outputs: Outputs, parents: set[int]) -> Outputs:
         [outputs.routes[place] for place in kept] if outputs.routes else (),
         column.key_hashes_column,
         outputs.traceparent,
+        column.rows_column,
     )
 
 

@@ -49,6 +49,8 @@ def outputs_problem(
         return f"the response has {made} records and {len(parents)} parents; each record needs one"
     if len(outputs.key_hashes) not in (0, 8 * made):
         return f"the response has {made} records and {len(outputs.key_hashes) // 8} key hashes"
+    if len(outputs.rows) not in (0, 4 * made):
+        return f"the response has {made} records and {len(outputs.rows) // 4} row counts"
     if made and parents != range(count) and max(parents) >= count:
         return (
             f"an output names record {max(parents)} as its parent; "

@@ -333,6 +333,7 @@ class Runner:
             or inputs is None
             or event.failures
             or outputs.routes
+            or outputs.rows
             or len(outputs.key_hashes) not in (0, 8)
             or inputs.count != 1
             or len(outputs.lengths) != 4
@@ -400,7 +401,15 @@ class Runner:
         inputs = tracked.frame
         try:
             identity = self.stage.identity or self.stage.name
-            frame = derive(inputs, outputs.body, outputs.lengths, outputs.parents, identity)
+            frame = derive(
+                inputs,
+                outputs.body,
+                outputs.lengths,
+                outputs.parents,
+                identity,
+                rows=outputs.rows,
+                by_key=bool(outputs.key_hashes),
+            )
         except MalformedFrame as error:
             return str(error)
         parents = outputs.parents

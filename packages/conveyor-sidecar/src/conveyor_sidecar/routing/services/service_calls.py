@@ -379,6 +379,7 @@ class ServiceCalls:
             routes=routes,
             key_hashes=self.key_hashes(instance.pipeline, instance.stage, answer.body),
             traceparent=traceparent,
+            rows=answer.rows,
         )
         return CallFinished(effect.call_id, outputs, failures, answer.given_out_us)
 
