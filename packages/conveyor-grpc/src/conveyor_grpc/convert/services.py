@@ -116,6 +116,7 @@ def offer_of(
         transactional=description.transactional,
         database=description.database,
         prepared_timeout_ms=description.prepared_timeout.ToMilliseconds(),
+        accepts_tables=description.accepts_tables,
         no_partitions=description.no_partitions,
         push=description.push,
         concurrency_max=description.concurrency_max,
@@ -167,6 +168,7 @@ def description_message(record: ServiceRecord) -> info_pb2.ServiceDescription:
         idempotent=record.idempotent,
         transactional=record.transactional,
         database=record.database,
+        accepts_tables=record.accepts_tables,
         no_partitions=record.no_partitions,
         push=record.push,
     )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from conveyor_grpc.convert.positions import plan_message
 from conveyor_grpc.convert.services import MESSAGE_OF_HEALTH, description_message
 from conveyor_grpc.wire import table_pb2 as wire
 from conveyor_raft.router import PipelineRecord, QuarantinedRecord
@@ -63,6 +64,7 @@ def partition_message(partition: TablePartition) -> wire.SourcePartition:
         finished=partition.finished,
         number=partition.number,
         draining=partition.draining,
+        cut_plan=plan_message(partition.cuts, partition.cut_horizon),
     )
 
 
@@ -92,4 +94,5 @@ def head_message(
         databases=required_databases(record),
         storage_ids=storage_ids_in_use(record),
         seeks=seeks,
+        table_stages=record.table_stages,
     )

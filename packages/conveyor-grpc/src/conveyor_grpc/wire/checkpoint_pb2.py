@@ -22,32 +22,33 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from conveyor_sdk.wire import tables_pb2 as conveyor__sdk_dot_wire_dot_tables__pb2
 from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n#conveyor_grpc/wire/checkpoint.proto\x12\x13\x63onveyor.control.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\x99\x01\n\x0ePositionCommit\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12\r\n\x05stage\x18\x02 \x01(\t\x12\x11\n\tpartition\x18\x03 \x01(\t\x12\x0c\n\x04term\x18\x04 \x01(\x04\x12\x0f\n\x07ordinal\x18\x05 \x01(\x04\x12\x15\n\x08position\x18\x06 \x01(\x0cH\x00\x88\x01\x01\x12\x10\n\x08\x66inished\x18\x07 \x01(\x08\x42\x0b\n\t_position\"b\n\x16\x43ommitPositionsRequest\x12\x12\n\nsidecar_id\x18\x01 \x01(\t\x12\x34\n\x07\x63ommits\x18\x02 \x03(\x0b\x32#.conveyor.control.v1.PositionCommit\"_\n\x17\x43ommitPositionsResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\x12\x32\n\x07results\x18\x02 \x03(\x0b\x32!.conveyor.control.v1.CommitResult\"j\n\x0c\x43ommitResult\x12\x33\n\x07outcome\x18\x01 \x01(\x0e\x32\".conveyor.control.v1.CommitOutcome\x12\x14\n\x0c\x63urrent_term\x18\x02 \x01(\x04\x12\x0f\n\x07message\x18\x03 \x01(\t\"6\n\x13GetPositionsRequest\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12\r\n\x05stage\x18\x02 \x01(\t\"Z\n\x14GetPositionsResponse\x12\x30\n\tpositions\x18\x01 \x03(\x0b\x32\x1d.conveyor.control.v1.Position\x12\x10\n\x08revision\x18\x02 \x01(\x04\"\xda\x01\n\x08Position\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12\r\n\x05stage\x18\x02 \x01(\t\x12\x11\n\tpartition\x18\x03 \x01(\t\x12\x0c\n\x04term\x18\x04 \x01(\x04\x12\x0f\n\x07ordinal\x18\x05 \x01(\x04\x12\x15\n\x08position\x18\x06 \x01(\x0cH\x00\x88\x01\x01\x12\x10\n\x08\x66inished\x18\x07 \x01(\x08\x12\x30\n\x0c\x63ommitted_at\x18\x08 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x13\n\x0breplay_term\x18\t \x01(\x04\x42\x0b\n\t_position*\xaa\x01\n\rCommitOutcome\x12\x1e\n\x1a\x43OMMIT_OUTCOME_UNSPECIFIED\x10\x00\x12\x1c\n\x18\x43OMMIT_OUTCOME_COMMITTED\x10\x01\x12\x19\n\x15\x43OMMIT_OUTCOME_FENCED\x10\x02\x12$\n COMMIT_OUTCOME_UNKNOWN_PARTITION\x10\x03\x12\x1a\n\x16\x43OMMIT_OUTCOME_REFUSED\x10\x04\x32\xe6\x01\n\x11\x43heckpointService\x12l\n\x0f\x43ommitPositions\x12+.conveyor.control.v1.CommitPositionsRequest\x1a,.conveyor.control.v1.CommitPositionsResponse\x12\x63\n\x0cGetPositions\x12(.conveyor.control.v1.GetPositionsRequest\x1a).conveyor.control.v1.GetPositionsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n#conveyor_grpc/wire/checkpoint.proto\x12\x13\x63onveyor.control.v1\x1a\x1e\x63onveyor_sdk/wire/tables.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc9\x01\n\x0ePositionCommit\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12\r\n\x05stage\x18\x02 \x01(\t\x12\x11\n\tpartition\x18\x03 \x01(\t\x12\x0c\n\x04term\x18\x04 \x01(\x04\x12\x0f\n\x07ordinal\x18\x05 \x01(\x04\x12\x15\n\x08position\x18\x06 \x01(\x0cH\x00\x88\x01\x01\x12\x10\n\x08\x66inished\x18\x07 \x01(\x08\x12.\n\x08\x63ut_plan\x18\x08 \x01(\x0b\x32\x1c.conveyor.service.v1.CutPlanB\x0b\n\t_position\"b\n\x16\x43ommitPositionsRequest\x12\x12\n\nsidecar_id\x18\x01 \x01(\t\x12\x34\n\x07\x63ommits\x18\x02 \x03(\x0b\x32#.conveyor.control.v1.PositionCommit\"_\n\x17\x43ommitPositionsResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\x12\x32\n\x07results\x18\x02 \x03(\x0b\x32!.conveyor.control.v1.CommitResult\"j\n\x0c\x43ommitResult\x12\x33\n\x07outcome\x18\x01 \x01(\x0e\x32\".conveyor.control.v1.CommitOutcome\x12\x14\n\x0c\x63urrent_term\x18\x02 \x01(\x04\x12\x0f\n\x07message\x18\x03 \x01(\t\"6\n\x13GetPositionsRequest\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12\r\n\x05stage\x18\x02 \x01(\t\"Z\n\x14GetPositionsResponse\x12\x30\n\tpositions\x18\x01 \x03(\x0b\x32\x1d.conveyor.control.v1.Position\x12\x10\n\x08revision\x18\x02 \x01(\x04\"\xda\x01\n\x08Position\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12\r\n\x05stage\x18\x02 \x01(\t\x12\x11\n\tpartition\x18\x03 \x01(\t\x12\x0c\n\x04term\x18\x04 \x01(\x04\x12\x0f\n\x07ordinal\x18\x05 \x01(\x04\x12\x15\n\x08position\x18\x06 \x01(\x0cH\x00\x88\x01\x01\x12\x10\n\x08\x66inished\x18\x07 \x01(\x08\x12\x30\n\x0c\x63ommitted_at\x18\x08 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x13\n\x0breplay_term\x18\t \x01(\x04\x42\x0b\n\t_position*\xaa\x01\n\rCommitOutcome\x12\x1e\n\x1a\x43OMMIT_OUTCOME_UNSPECIFIED\x10\x00\x12\x1c\n\x18\x43OMMIT_OUTCOME_COMMITTED\x10\x01\x12\x19\n\x15\x43OMMIT_OUTCOME_FENCED\x10\x02\x12$\n COMMIT_OUTCOME_UNKNOWN_PARTITION\x10\x03\x12\x1a\n\x16\x43OMMIT_OUTCOME_REFUSED\x10\x04\x32\xe6\x01\n\x11\x43heckpointService\x12l\n\x0f\x43ommitPositions\x12+.conveyor.control.v1.CommitPositionsRequest\x1a,.conveyor.control.v1.CommitPositionsResponse\x12\x63\n\x0cGetPositions\x12(.conveyor.control.v1.GetPositionsRequest\x1a).conveyor.control.v1.GetPositionsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'conveyor_grpc.wire.checkpoint_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_COMMITOUTCOME']._serialized_start=924
-  _globals['_COMMITOUTCOME']._serialized_end=1094
-  _globals['_POSITIONCOMMIT']._serialized_start=94
-  _globals['_POSITIONCOMMIT']._serialized_end=247
-  _globals['_COMMITPOSITIONSREQUEST']._serialized_start=249
-  _globals['_COMMITPOSITIONSREQUEST']._serialized_end=347
-  _globals['_COMMITPOSITIONSRESPONSE']._serialized_start=349
-  _globals['_COMMITPOSITIONSRESPONSE']._serialized_end=444
-  _globals['_COMMITRESULT']._serialized_start=446
-  _globals['_COMMITRESULT']._serialized_end=552
-  _globals['_GETPOSITIONSREQUEST']._serialized_start=554
-  _globals['_GETPOSITIONSREQUEST']._serialized_end=608
-  _globals['_GETPOSITIONSRESPONSE']._serialized_start=610
-  _globals['_GETPOSITIONSRESPONSE']._serialized_end=700
-  _globals['_POSITION']._serialized_start=703
-  _globals['_POSITION']._serialized_end=921
-  _globals['_CHECKPOINTSERVICE']._serialized_start=1097
-  _globals['_CHECKPOINTSERVICE']._serialized_end=1327
+  _globals['_COMMITOUTCOME']._serialized_start=1004
+  _globals['_COMMITOUTCOME']._serialized_end=1174
+  _globals['_POSITIONCOMMIT']._serialized_start=126
+  _globals['_POSITIONCOMMIT']._serialized_end=327
+  _globals['_COMMITPOSITIONSREQUEST']._serialized_start=329
+  _globals['_COMMITPOSITIONSREQUEST']._serialized_end=427
+  _globals['_COMMITPOSITIONSRESPONSE']._serialized_start=429
+  _globals['_COMMITPOSITIONSRESPONSE']._serialized_end=524
+  _globals['_COMMITRESULT']._serialized_start=526
+  _globals['_COMMITRESULT']._serialized_end=632
+  _globals['_GETPOSITIONSREQUEST']._serialized_start=634
+  _globals['_GETPOSITIONSREQUEST']._serialized_end=688
+  _globals['_GETPOSITIONSRESPONSE']._serialized_start=690
+  _globals['_GETPOSITIONSRESPONSE']._serialized_end=780
+  _globals['_POSITION']._serialized_start=783
+  _globals['_POSITION']._serialized_end=1001
+  _globals['_CHECKPOINTSERVICE']._serialized_start=1177
+  _globals['_CHECKPOINTSERVICE']._serialized_end=1407
 # @@protoc_insertion_point(module_scope)

@@ -4,6 +4,7 @@ isort:skip_file
 Stores the committed position of each source partition."""
 
 from collections import abc as _abc
+from conveyor_sdk.wire import tables_pb2 as _tables_pb2
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf import timestamp_pb2 as _timestamp_pb2
@@ -60,6 +61,7 @@ class PositionCommit(_message.Message):
     ORDINAL_FIELD_NUMBER: _builtins.int
     POSITION_FIELD_NUMBER: _builtins.int
     FINISHED_FIELD_NUMBER: _builtins.int
+    CUT_PLAN_FIELD_NUMBER: _builtins.int
     pipeline: _builtins.str
     stage: _builtins.str
     partition: _builtins.str
@@ -71,6 +73,12 @@ class PositionCommit(_message.Message):
     """The source's opaque position, at most 1 KiB. Unset keeps the stored one."""
     finished: _builtins.bool
     """The partition has ended and all its records are acknowledged."""
+    @_builtins.property
+    def cut_plan(self) -> _tables_pb2.CutPlan:
+        """Merged into the stored plan, even if the position does not advance: the ranges are added and
+        the higher horizon wins. At most 1,024 ranges may lie above the position.
+        """
+
     def __init__(
         self,
         *,
@@ -81,10 +89,11 @@ class PositionCommit(_message.Message):
         ordinal: _builtins.int = ...,
         position: _builtins.bytes | None = ...,
         finished: _builtins.bool = ...,
+        cut_plan: _tables_pb2.CutPlan | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_position", b"_position", "position", b"position"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_position", b"_position", "cut_plan", b"cut_plan", "position", b"position"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_position", b"_position", "finished", b"finished", "ordinal", b"ordinal", "partition", b"partition", "pipeline", b"pipeline", "position", b"position", "stage", b"stage", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_position", b"_position", "cut_plan", b"cut_plan", "finished", b"finished", "ordinal", b"ordinal", "partition", b"partition", "pipeline", b"pipeline", "position", b"position", "stage", b"stage", "term", b"term"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__position: _TypeAlias = _typing.Literal["position"]  # noqa: Y015
     _WhichOneofArgType__position: _TypeAlias = _typing.Literal["_position", b"_position"]  # noqa: Y015

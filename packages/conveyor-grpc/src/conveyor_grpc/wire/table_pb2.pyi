@@ -8,6 +8,7 @@ partitions that it owns.
 from collections import abc as _abc
 from conveyor_grpc.wire import registry_pb2 as _registry_pb2
 from conveyor_sdk.wire import info_pb2 as _info_pb2
+from conveyor_sdk.wire import tables_pb2 as _tables_pb2
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
@@ -132,6 +133,7 @@ class TablePipeline(_message.Message):
     DATABASES_FIELD_NUMBER: _builtins.int
     SEEKS_FIELD_NUMBER: _builtins.int
     STORAGE_IDS_FIELD_NUMBER: _builtins.int
+    TABLE_STAGES_FIELD_NUMBER: _builtins.int
     pipeline: _builtins.str
     """"namespace/name"."""
     version: _builtins.int
@@ -171,6 +173,10 @@ class TablePipeline(_message.Message):
         `+` is used in record IDs.
         """
 
+    @_builtins.property
+    def table_stages(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The stages that accept tables. A stage stays listed while it has no service."""
+
     def __init__(
         self,
         *,
@@ -186,10 +192,11 @@ class TablePipeline(_message.Message):
         databases: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         seeks: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         storage_ids: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        table_stages: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["databases", b"databases", "documents", b"documents", "incarnation", b"incarnation", "instances", b"instances", "manifest", b"manifest", "partitions", b"partitions", "phase", b"phase", "pipeline", b"pipeline", "quarantine", b"quarantine", "seeks", b"seeks", "storage_ids", b"storage_ids", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["databases", b"databases", "documents", b"documents", "incarnation", b"incarnation", "instances", b"instances", "manifest", b"manifest", "partitions", b"partitions", "phase", b"phase", "pipeline", b"pipeline", "quarantine", b"quarantine", "seeks", b"seeks", "storage_ids", b"storage_ids", "table_stages", b"table_stages", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -326,6 +333,7 @@ class SourcePartition(_message.Message):
     FINISHED_FIELD_NUMBER: _builtins.int
     NUMBER_FIELD_NUMBER: _builtins.int
     DRAINING_FIELD_NUMBER: _builtins.int
+    CUT_PLAN_FIELD_NUMBER: _builtins.int
     stage: _builtins.str
     partition: _builtins.str
     term: _builtins.int
@@ -342,6 +350,10 @@ class SourcePartition(_message.Message):
     """The partition's index in the stage's append-only list of partitions."""
     draining: _builtins.bool
     """Stop reading, wait for acknowledgements, and commit the position."""
+    @_builtins.property
+    def cut_plan(self) -> _tables_pb2.CutPlan:
+        """Unset if there is none."""
+
     def __init__(
         self,
         *,
@@ -355,10 +367,11 @@ class SourcePartition(_message.Message):
         finished: _builtins.bool = ...,
         number: _builtins.int = ...,
         draining: _builtins.bool = ...,
+        cut_plan: _tables_pb2.CutPlan | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_resume_position", b"_resume_position", "resume_position", b"resume_position"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_resume_position", b"_resume_position", "cut_plan", b"cut_plan", "resume_position", b"resume_position"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_resume_position", b"_resume_position", "draining", b"draining", "finished", b"finished", "instance", b"instance", "next_ordinal", b"next_ordinal", "number", b"number", "partition", b"partition", "replay_term", b"replay_term", "resume_position", b"resume_position", "stage", b"stage", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_resume_position", b"_resume_position", "cut_plan", b"cut_plan", "draining", b"draining", "finished", b"finished", "instance", b"instance", "next_ordinal", b"next_ordinal", "number", b"number", "partition", b"partition", "replay_term", b"replay_term", "resume_position", b"resume_position", "stage", b"stage", "term", b"term"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__resume_position: _TypeAlias = _typing.Literal["resume_position"]  # noqa: Y015
     _WhichOneofArgType__resume_position: _TypeAlias = _typing.Literal["_resume_position", b"_resume_position"]  # noqa: Y015

@@ -78,6 +78,10 @@ COMMAND_FIELDS: Mapping[str, int] = {
     "register_service.database": 2,
     "register_sidecar.services.no_partitions": 3,
     "register_service.no_partitions": 3,
+    "register_sidecar.services.accepts_tables": 3,
+    "register_service.accepts_tables": 3,
+    "commit_positions.commits.cuts": 3,
+    "commit_positions.commits.cut_horizon": 3,
     "put_manifest.document_kind=Namespace": 2,
     "delete_manifest.document_kind=Namespace": 2,
 }
@@ -116,6 +120,10 @@ RECORD_FIELDS: Mapping[str, int] = {
     "services.no_partitions": 3,
     "pipelines.databases": 2,
     "pipelines.storage_ids": 3,
+    "services.accepts_tables": 3,
+    "pipelines.table_stages": 3,
+    "positions.cuts": 3,
+    "positions.cut_horizon": 3,
 }
 """The fields that were added after their record, in the form `sidecars.labels`."""
 

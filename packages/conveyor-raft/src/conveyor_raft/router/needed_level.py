@@ -42,6 +42,10 @@ def level_in_use(state: RouterState) -> int:
     """Return a lower bound on the level that every member needed to reach this state."""
     if any(one.storage_ids for one in state.pipelines.values()):
         return levels.COMMANDS["set_stage_storage"]
+    if any(one.table_stages for one in state.pipelines.values()) or any(
+        one.accepts_tables for one in state.services.values()
+    ):
+        return levels.RECORD_FIELDS["services.accepts_tables"]
     named = any(one.databases for one in state.pipelines.values()) or any(
         one.database for one in state.services.values()
     )

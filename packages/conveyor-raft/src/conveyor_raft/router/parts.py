@@ -25,6 +25,7 @@ BATCH_MAX = 4_096
 DOCUMENT_BYTES_MAX = 256 * 1024
 PART_BYTES_MAX = 512 * 1024
 POSITION_BYTES_MAX = 1_024
+CUTS_MAX = 1_024
 CHECKPOINT_BYTES_MAX = 64 * 1024
 PARTITIONS_MAX = 10_000
 MEMBERS_MAX = 4_096
@@ -104,6 +105,7 @@ class ServiceOffer(Part):
     transactional: bool = False
     prepared_timeout_ms: Count = 0
     database: Text = ""
+    accepts_tables: bool = False
     no_partitions: bool = False
     push: bool = False
     concurrency_max: Count = 0
@@ -171,6 +173,9 @@ class PositionCommit(Part):
     ordinal: Count
     position: Annotated[bytes, Field(max_length=POSITION_BYTES_MAX)] | None = None
     finished: bool = False
+    cuts: Annotated[tuple[tuple[Count, Count], ...], Field(max_length=CUTS_MAX)] = ()
+    """Added to the recorded cuts."""
+    cut_horizon: Count = 0
 
 
 class PartitionSeek(Part):

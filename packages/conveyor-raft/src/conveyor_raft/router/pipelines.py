@@ -46,6 +46,7 @@ from conveyor_raft.router.records import (
     PositionRecord,
 )
 from conveyor_raft.router.state import RouterState
+from conveyor_raft.router.table_stages import note_service, note_table_stage
 
 DOCUMENTS_MAX = 10_000
 _P = PipelinePhase
@@ -239,6 +240,7 @@ def assign_pipeline(state: RouterState, command: AssignPipeline, moment: Moment)
             ),
             moment,
         )
+        note_service(state, command.pipeline_id, slot.stage, slot.service_id)
     return Outcome()
 
 
@@ -248,10 +250,14 @@ def revoke_pipeline(state: RouterState, command: RevokePipeline, moment: Moment)
     chosen = None
     if command.stages is not None:
         chosen = {(slot.stage, slot.index) for slot in command.stages}
+    stages = set()
     for instance in state.instances_of(command.pipeline_id):
         mine = instance.sidecar_id == command.sidecar_id
         if mine and (chosen is None or (instance.stage, instance.index) in chosen):
             remove_instance(state, instance, moment)
+            stages.add(instance.stage)
+    for stage in sorted(stages):
+        note_table_stage(state, command.pipeline_id, stage)
     return Outcome()
 
 

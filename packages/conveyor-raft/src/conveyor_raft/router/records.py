@@ -100,6 +100,7 @@ class ServiceRecord:
     stable_offsets: bool = False
     bounded: bool = False
     idempotent: bool = False
+    accepts_tables: bool = False
     transactional: bool = False
     prepared_timeout_ms: int = 0
     """For sinks, when the destination aborts a prepared transaction. 0 means never."""
@@ -187,6 +188,8 @@ class PipelineRecord:
     """For each stage, the database that all its instances must use."""
     storage_ids: Mapping[str, str] = field(default_factory=dict)
     """By stage ID, current or previous: the name its data is stored under, if not that ID."""
+    table_stages: tuple[str, ...] = ()
+    """The stages whose services accepted tables when they last had any."""
     created_ms: int = 0
     updated_ms: int = 0
     revision: int = 0
@@ -263,6 +266,10 @@ class PositionRecord:
     position: bytes | None
     finished: bool = False
     committed_ms: int = 0
+    cuts: tuple[tuple[int, int], ...] = ()
+    """The first and end offset of each multi-row table from `ordinal` on, in order."""
+    cut_horizon: int = 0
+    """Every other row below this offset is a table of its own. 0 if there is no cut plan."""
 
     __pydantic_config__: ClassVar[ConfigDict] = BINARY
 

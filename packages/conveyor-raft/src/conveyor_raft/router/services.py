@@ -63,6 +63,7 @@ def record_of(
         transactional=offer.transactional,
         prepared_timeout_ms=offer.prepared_timeout_ms,
         database=offer.database,
+        accepts_tables=offer.accepts_tables,
         no_partitions=offer.no_partitions,
         push=offer.push,
         concurrency_max=offer.concurrency_max,

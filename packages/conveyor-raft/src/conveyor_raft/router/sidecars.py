@@ -35,6 +35,7 @@ from conveyor_raft.router.parts import ServiceOffer
 from conveyor_raft.router.records import LocationRecord, ServiceHealth, SidecarRecord
 from conveyor_raft.router.services import SERVICES_MAX, put_registration, record_of
 from conveyor_raft.router.state import RouterState
+from conveyor_raft.router.table_stages import note_service
 
 SIDECARS_MAX = 10_000
 REPLACED_BOOTS_MAX = 8
@@ -101,6 +102,8 @@ def register_sidecar(state: RouterState, command: RegisterSidecar, moment: Momen
         ),
     )
     change_boot(state, command.sidecar_id, command.boot_id, moment)
+    for instance in state.instances_on(command.sidecar_id):
+        note_service(state, instance.pipeline_id, instance.stage, instance.service_id)
     return Outcome(refused=tuple(refused))
 
 

@@ -86,6 +86,9 @@ class TablePartition:
     """The position to resume from, or None to start from the beginning."""
     next_ordinal: int = field(compare=False)
     finished: bool = field(compare=False)
+    cuts: tuple[tuple[int, int], ...] = field(default=(), compare=False)
+    """With `cut_horizon`, the cut plan. See `PositionRecord`."""
+    cut_horizon: int = field(default=0, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +104,8 @@ class TablePipeline:
     partitions: tuple[TablePartition, ...]
     quarantine: tuple[QuarantinedRecord, ...] = ()
     """The poison records that must not be delivered to any service of the pipeline."""
+    table_stages: tuple[str, ...] = ()
+    """The stages that accept tables."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -262,6 +267,7 @@ def _pipeline(state: RouterState, record: PipelineRecord, sidecar_id: str) -> Ta
             if row.sidecar_id == sidecar_id
         ),
         quarantine=tuple(state.quarantine_of(record.pipeline_id)),
+        table_stages=record.table_stages,
     )
 
 
@@ -344,4 +350,6 @@ def table_partition(
         resume_position=None if position is None else position.position,
         next_ordinal=0 if position is None else position.ordinal,
         finished=position is not None and position.finished,
+        cuts=() if position is None else position.cuts,
+        cut_horizon=0 if position is None else position.cut_horizon,
     )

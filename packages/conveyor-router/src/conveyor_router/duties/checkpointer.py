@@ -23,6 +23,7 @@ BATCH_BYTES_MAX = 512 * 1024
 """Counts names and positions. With Base64 and JSON keys, an entry stays below Raft's 1 MiB."""
 WAITING_ITEMS_MAX = 65_536
 _ITEM_OVERHEAD_BYTES = 128
+_CUT_BYTES = 42
 
 Answer = tuple[int, Sequence[Refusal | None]]
 
@@ -126,4 +127,5 @@ def _fail(waiting: _Waiting, error: Exception) -> None:
 
 def _size(commit: PositionCommit) -> int:
     names = len(commit.pipeline_id) + len(commit.stage) + len(commit.partition)
-    return names + len(commit.position or b"") + _ITEM_OVERHEAD_BYTES
+    plan = _CUT_BYTES * len(commit.cuts)
+    return names + len(commit.position or b"") + plan + _ITEM_OVERHEAD_BYTES

@@ -202,8 +202,11 @@ def is_incomplete(request: wire.RegisterSidecarRequest, state: RouterState) -> b
     """Return whether a registration was stored without some of its services' fields."""
     return any(
         record.sidecar_id == request.sidecar_id
-        and (said.database, said.prepared_timeout.ToMilliseconds(), said.no_partitions)
-        != (record.database, record.prepared_timeout_ms, record.no_partitions)
+        and (
+            (said.database, said.prepared_timeout.ToMilliseconds(), said.no_partitions)
+            != (record.database, record.prepared_timeout_ms, record.no_partitions)
+            or said.accepts_tables != record.accepts_tables
+        )
         for one in request.services
         for said in [one.description]
         if (record := state.services.get(one.service_id)) is not None
@@ -218,6 +221,7 @@ def _for_each_release(command: RegisterSidecar) -> list[RegisterSidecar]:
         "health_reason": NO_PARTITIONS,
     }
     second = [s.model_copy(update=waiting) if s.no_partitions else s for s in command.services]
+    second = [s.model_copy(update={"accepts_tables": False}) for s in second]
     first = [s.model_copy(update={"database": "", "prepared_timeout_ms": 0}) for s in second]
     versions = [command]
     for services in map(tuple, (second, first)):

@@ -3,7 +3,7 @@
 Commits are idempotent and monotonic on the routers, so one with an unknown outcome is reported as
 failed and the engine resends it. A rejection because the partition has another owner is a decision,
 not a failure. Records keep flowing without a router: commits fail, and the range that would be
-reread after a crash grows.
+reread after a crash grows. Only a source's tables wait, for the commit of their cut plan.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import grpc
 from opentelemetry import trace
 
 from conveyor_grpc.clients import CheckpointClient
+from conveyor_grpc.convert.positions import plan_message
 from conveyor_grpc.errors import ControlError
 from conveyor_grpc.wire import checkpoint_pb2 as wire
 from conveyor_sidecar.core.effects import CommitPositions, PositionCommit
@@ -105,12 +106,15 @@ class PositionCommitter:
         return True
 
     def _message(self, position: PositionCommit) -> wire.PositionCommit:
+        # An empty position would replace "from the start" before anything is acknowledged.
+        only_plan = position.cut_plan.horizon and not position.position
         return wire.PositionCommit(
             pipeline=position.partition.pipeline,
             stage=position.partition.stage,
             partition=position.partition.partition,
             term=position.term,
             ordinal=position.ordinal,
-            position=position.position,
+            position=None if only_plan else position.position,
             finished=position.finished,
+            cut_plan=plan_message(*position.cut_plan),
         )

@@ -246,6 +246,7 @@ def description(service: DescribedService) -> info_pb2.ServiceDescription:
         database=service.database,
         no_partitions=service.no_partitions,
         push=service.push,
+        accepts_tables=service.accepts_tables,
     )
     if service.call_timeout_ms:
         message.call_timeout.FromMilliseconds(service.call_timeout_ms)

@@ -14,7 +14,14 @@ from conveyor_sdk.carrier.frame import Frame
 from conveyor_sdk.carrier.progress import CommitMark
 from conveyor_sidecar.core.events import Failure, Oversize
 from conveyor_sidecar.core.messages import LaneMessage
-from conveyor_sidecar.core.table import InstanceKey, PartitionKey, StageKind
+from conveyor_sidecar.core.table import (
+    NO_CUTS,
+    CutPlan,
+    InstanceKey,
+    PartitionKey,
+    StageKind,
+    TableOutput,
+)
 
 
 @dataclass(slots=True)
@@ -114,6 +121,7 @@ class OpenSource:
     term: int
     service_id: str
     config: Mapping[str, str] = field(default_factory=dict)
+    table_output: TableOutput = TableOutput.ROWS
 
 
 @dataclass(slots=True)
@@ -134,6 +142,7 @@ class OpenPartition:
     term: int
     resume: bytes
     from_start: bool
+    cut_plan: CutPlan = NO_CUTS
 
 
 @dataclass(slots=True)
@@ -276,6 +285,7 @@ class PositionCommit:
         ordinal: The position's monotonic number, which is the next ordinal to assign.
         position: The source's opaque position; empty if nothing has been read.
         finished: Whether the partition has no further records.
+        cut_plan: What the routers must add to the partition's cut plan.
     """
 
     partition: PartitionKey
@@ -283,6 +293,7 @@ class PositionCommit:
     ordinal: int
     position: bytes
     finished: bool
+    cut_plan: CutPlan = NO_CUTS
 
 
 @dataclass(slots=True)

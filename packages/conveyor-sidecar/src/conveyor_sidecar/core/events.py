@@ -229,6 +229,8 @@ class SourceBatchRead:
         traceparent: The batch's trace context.
         push: The number of a pushed batch, or 0. It results in one `PushEnded` or `PushReturned`.
         event_time_us: The last record's event time in Unix microseconds, or None if unusable.
+        rows: If the batch is a cut, a u32 column with the number of rows of each of its tables.
+        first_offset: If the batch is a cut, the offset of its first row.
     """
 
     source: InstanceKey
@@ -244,6 +246,8 @@ class SourceBatchRead:
     traceparent: str = ""
     push: int = 0
     event_time_us: int | None = None
+    rows: bytes = b""
+    first_offset: int = 0
 
 
 @dataclass(slots=True)

@@ -32,6 +32,29 @@ class StageKind(Enum):
     SINK = "sink"
 
 
+class TableOutput(Enum):
+    """What a source or transform emits for a table."""
+
+    ROWS = "rows"
+    WHOLE = "whole"
+    BY_KEY = "by-key"
+
+
+class CutPlan(NamedTuple):
+    """How a source partition's rows are cut into tables; see `core/source/cuts.py`.
+
+    Attributes:
+        ranges: The first and end offset of each multi-row table, in order.
+        horizon: Every other row below this offset is a table of its own. 0 if there is no plan.
+    """
+
+    ranges: tuple[tuple[int, int], ...] = ()
+    horizon: int = 0
+
+
+NO_CUTS = CutPlan()
+
+
 class InstanceKey(NamedTuple):
     """Identifies a stage instance. Its assignment term changes, and so is kept separately."""
 
@@ -108,6 +131,7 @@ class Stage:
         has_windows: For a transform, whether it emits results for earlier records and reports how
             far it has emitted.
         identity: Its name in record IDs, which a rename does not change; empty for `name`.
+        table_output: What its service emits for a table.
     """
 
     name: str
@@ -122,6 +146,7 @@ class Stage:
     watermark: WatermarkPolicy = WatermarkPolicy()
     has_windows: bool = False
     identity: str = ""
+    table_output: TableOutput = TableOutput.ROWS
 
 
 class Order(Enum):
@@ -222,6 +247,7 @@ class SourcePartition:
         pushed: Whether applications push and resend its records, so that it has no position to
             commit.
         identity: As in `Stage`.
+        cut_plan: The committed cut plan.
     """
 
     stage: str
@@ -236,6 +262,7 @@ class SourcePartition:
     draining: bool = False
     pushed: bool = False
     identity: str = ""
+    cut_plan: CutPlan = NO_CUTS
 
 
 def pushed_partition(instance: Instance, draining: bool = False) -> SourcePartition:

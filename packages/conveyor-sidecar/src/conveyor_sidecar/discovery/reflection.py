@@ -77,6 +77,7 @@ class DescribedService:
     prepared_timeout_ms: int = 0
     database: str = ""
     no_partitions: bool = False
+    accepts_tables: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -236,6 +237,7 @@ def _service(endpoint: str, item: info_pb2.ServiceDescription) -> DescribedServi
         transactional=item.transactional,
         database=item.database,
         push=item.push,
+        accepts_tables=item.accepts_tables and kind in ("transform", "sink"),
         hears_of_end=item.hears_of_end and kind == "transform",
         call_timeout_ms=item.call_timeout.ToMilliseconds() if item.HasField("call_timeout") else 0,
         prepared_timeout_ms=item.prepared_timeout.ToMilliseconds(),

@@ -12,6 +12,7 @@ import logging
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 
+from conveyor_grpc.convert.positions import plan_message
 from conveyor_sdk.carrier import StreamLimits
 from conveyor_sdk.wire import source_pb2
 from conveyor_sidecar.core import effects
@@ -137,6 +138,7 @@ class LocalRouter:
             resume=effect.resume,
             assignment_term=effect.term,
             from_start=effect.from_start,
+            cut_plan=plan_message(*effect.cut_plan),
         )
         self._send(effect.source, effect.stream, source_pb2.ReadRequest(open=opening))
 

@@ -17,6 +17,7 @@ from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
+from conveyor_grpc.convert.positions import cuts_of
 from conveyor_grpc.wire import table_pb2
 from conveyor_registry import model
 from conveyor_registry.model.storage_ids import identity
@@ -26,6 +27,7 @@ from conveyor_sidecar.dead_letters import DeadLetterLimits
 from conveyor_sidecar.routing.services.record_inspector import RecordInspector
 from conveyor_sidecar.routing.services.secrets import text_config
 from conveyor_sidecar.routing.services.static_endpoints import StaticEndpoint
+from conveyor_sidecar.routing.table_outputs import table_output
 
 logger = logging.getLogger(__name__)
 
@@ -81,6 +83,7 @@ class StageFacts:
     """The name under which its dead letters are stored, or an empty string for the stage ID."""
     renamed: Mapping[str, str] = field(default_factory=dict)
     """Maps previous stage IDs to current ones, for routes in outputs stored before a rename."""
+    table_output: routes.TableOutput = routes.TableOutput.ROWS
 
 
 @dataclass(frozen=True, slots=True)
@@ -210,6 +213,7 @@ def _part(
             spills=stage.id in spills,
             quarantine=_quarantine(entry, stage.id),
             identity=_identity(entry, stage.id),
+            table_output=table_output(pipeline, stage.id, entry.table_stages),
         )
         facts[entry.pipeline, stage.id] = StageFacts(
             kind=stage.kind,
@@ -224,6 +228,7 @@ def _part(
             storage_id=entry.storage_ids.get(stage.id, ""),
             identity=built.identity,
             renamed=renamed,
+            table_output=built.table_output,
         )
     letters = pipeline.spec.dead_letters
     return Part(
@@ -391,6 +396,7 @@ def _partition(item: table_pb2.SourcePartition) -> routes.SourcePartition:
         next_ordinal=item.next_ordinal,
         finished=item.finished,
         draining=item.draining,
+        cut_plan=routes.CutPlan(cuts_of(item.cut_plan), item.cut_plan.horizon),
     )
 
 

@@ -13,11 +13,13 @@ from __future__ import annotations
 from array import array
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
-from conveyor_sdk.carrier.columns import is_ascending
+from conveyor_sdk.carrier.columns import is_ascending, read_u32
 from conveyor_sdk.carrier.errors import MalformedFrame
 from conveyor_sdk.carrier.frame import Frame, check_frame, from_records, read_u64
 from conveyor_sdk.carrier.lineage import Origin
+from conveyor_sdk.carrier.table_paths import cut_paths
 from conveyor_sidecar.core.events import Failure, FailureKind, Oversize, SourceBatchRead
 
 POSITION_BYTES_MAX = 1024
@@ -28,19 +30,35 @@ class BatchRejected(ValueError):  # noqa: N818
     """The batch violates the contract; the message says how."""
 
 
+class Cut(NamedTuple):
+    """The rows of one table of a source, or of its key buckets.
+
+    Attributes:
+        first: The offset of the first row.
+        end: The offset after the last row.
+        rows: The number of rows.
+    """
+
+    first: int
+    end: int
+    rows: int
+
+
 @dataclass(slots=True)
 class Batch:
     """A validated and numbered batch.
 
     Attributes:
-        frame: Its records, with path 0.
+        frame: Its records, with path 0 unless they are a multi-row cut.
         named: Its tombstones, each with the failure for its dead letter.
         end: The first number after the batch.
+        cut: Its cut, if its records are tables.
     """
 
     frame: Frame
     named: tuple[tuple[Oversize, Failure], ...]
     end: int
+    cut: Cut | None = None
 
 
 def number_batch(event: SourceBatchRead, origin: Origin, first: int, stable: bool) -> Batch:
@@ -66,6 +84,10 @@ def number_batch(event: SourceBatchRead, origin: Origin, first: int, stable: boo
             check_frame(frame)
     except MalformedFrame as error:
         raise BatchRejected(str(error)) from error
+    if event.rows:
+        rows = _checked_rows(event, first, stable)
+        frame = replace(frame, rows_column=event.rows, paths_column=cut_paths(rows))
+        return Batch(frame, (), end, Cut(event.first_offset, end, sum(rows)))
     if not event.oversize:
         return Batch(frame, (), end)
     numbered = [
@@ -82,6 +104,7 @@ def number_record(event: SourceBatchRead, origin: Origin, first: int, stable: bo
         len(event.lengths) != 4
         or int.from_bytes(event.lengths, "little") != len(event.body)
         or not 0 < len(event.position) <= POSITION_BYTES_MAX
+        or event.rows
         or event.oversize
         or event.oversize_offsets
         or len(event.key_hashes) not in (0, 8)
@@ -119,6 +142,26 @@ def _check_form(event: SourceBatchRead) -> None:
     places = [0, *[named.before for named in event.oversize], len(event.lengths) // 4]
     if places != sorted(places):
         raise BatchRejected("a tombstone's index is outside its batch or out of order")
+
+
+def _checked_rows(event: SourceBatchRead, first: int, stable: bool) -> Sequence[int]:
+    """Validate a cut whose offsets are valid, and return the number of rows of each table."""
+    if not stable:
+        raise BatchRejected(
+            "the source sent tables, but a replay could not repeat them; declare stable_offsets"
+        )
+    if event.oversize or len(event.rows) != len(event.lengths) or 0 in read_u32(event.rows):
+        raise BatchRejected(
+            "a batch with tables must have no tombstones, and a positive row count for each record"
+        )
+    rows, offsets, start = read_u32(event.rows), read_u64(event.offsets), event.first_offset
+    total, span = sum(rows), offsets[-1] + 1 - start
+    if not first <= start <= offsets[0] or total > span or (total == 1 and span > 1):
+        raise BatchRejected(
+            f"a table of {total} rows cannot have offsets {start} to {offsets[-1]}; each row needs "
+            f"its own offset, and the next unused one is {first}"
+        )
+    return rows
 
 
 def _ordinals(event: SourceBatchRead, first: int) -> tuple[Sequence[int], Sequence[int], int]:

@@ -1,7 +1,8 @@
 """Commits positions, with one rate-limited request at a time for all partitions.
 
 A commit with an unknown outcome is retried with the latest positions. Positions only increase, so
-it does not matter whether the earlier request was applied.
+it does not matter whether the earlier request was applied. Cut plans only grow, so the same holds
+for them. A plan that tables wait for is committed without regard to the rate limit.
 """
 
 from __future__ import annotations
@@ -19,6 +20,8 @@ from conveyor_sidecar.core.timers import Timer
 
 POSITIONS_MAX = 1024
 """The maximum number of positions in one request."""
+RANGES_ENOUGH = 4_096
+"""A request takes no more positions once their cut plans have this many ranges."""
 
 
 class Commits:
@@ -44,10 +47,12 @@ class Commits:
         self._send_barrier = send_barrier
         self._due: dict[Partition, None] = {}
         self._need_barrier: dict[InstanceKey, list[Partition]] = {}
+        self._planning: dict[Partition, None] = {}  # Those whose cut plan may be due.
         self._barriers = 0
         self._request = 0
         self._asked: dict[Partition, PositionCommit] = {}
         self._next_ms = 0
+        self._retry_ms = 0
         self._timer: Timer | None = None
 
     @property
@@ -57,7 +62,7 @@ class Commits:
         return not waits and not any(partition.due for partition in self._due)
 
     def add(self, partition: Partition) -> None:
-        """Schedule a commit, because a partition's low mark advanced or it has finished."""
+        """Schedule a commit, because a partition's low mark or cut plan advanced, or it ended."""
         if partition.pushed:
             partition.committed(partition.commit())  # Push clients retain their own records.
             return
@@ -65,10 +70,10 @@ class Commits:
         self._check_barrier(partition)
         # A handover or completion waits for this commit, so skip the interval.
         if (partition.draining or partition.read_out) and partition.empty:
-            self._next_ms = 0
-            if self._timer is not None:
-                self._timer.cancel()
-                self._timer = None
+            self._hurry(0)
+        elif partition.cuts is not None and partition.plan_due:
+            self._planning[partition] = None
+            self._hurry(self._retry_ms)
         self._context.touch(self)
 
     def settle(self) -> None:
@@ -88,9 +93,15 @@ class Commits:
             self._due.pop(partition, None)
         if not chosen:
             return
-        self._asked = {partition: partition.commit() for partition in chosen}
         self._request = next(self._context.numbers)
         self._next_ms = self._context.now_ms + self._context.options.commit_interval_ms
+        ranges = 0
+        for partition in chosen:
+            if ranges >= RANGES_ENOUGH:
+                self._due[partition] = None
+                continue
+            commit = self._asked[partition] = partition.commit()
+            ranges += len(commit.cut_plan.ranges)
         self._context.emit(CommitPositions(self._request, tuple(self._asked.values())))
 
     def on_committed(self, event: PositionsCommitted) -> None:
@@ -110,6 +121,10 @@ class Commits:
             self._check_barrier(partition)
             if partition.due:
                 self._due[partition] = None
+        if self._planning:
+            self._planning = {one: None for one in self._planning if one.due and one.plan_due}
+            if self._planning:
+                self._hurry(0)
         self._context.touch(self)
 
     def on_failed(self, request_id: int) -> None:
@@ -119,9 +134,18 @@ class Commits:
         self._due.update(dict.fromkeys(self._asked))
         self._asked = {}
         self._next_ms = self._context.now_ms + self._context.options.commit_retry_ms
+        self._retry_ms = self._next_ms
         if self._timer is not None:
             self._timer.cancel()
         self._later(self._next_ms)
+
+    def _hurry(self, due_ms: int) -> None:
+        """Allow the next commit at `due_ms`, if that is earlier than planned."""
+        if due_ms < self._next_ms:
+            self._next_ms = due_ms
+            if self._timer is not None:
+                self._timer.cancel()
+                self._timer = None
 
     def _check_barrier(self, partition: Partition) -> None:
         if partition.awaits_marks and partition.is_committed_to_end:

@@ -23,7 +23,8 @@ from conveyor_sidecar.core.effects import PositionCommit
 from conveyor_sidecar.core.event_time.watermark import PartitionClock
 from conveyor_sidecar.core.lanes.ack_tracking import PendingAck
 from conveyor_sidecar.core.source.commit_marks import MarkBuilder
-from conveyor_sidecar.core.table import InstanceKey, PartitionKey, SourcePartition
+from conveyor_sidecar.core.source.cuts import Cuts
+from conveyor_sidecar.core.table import NO_CUTS, CutPlan, InstanceKey, PartitionKey, SourcePartition
 
 
 class PartitionState(Enum):
@@ -89,6 +90,7 @@ class ResumePoint:
 
     Attributes:
         replays_from: The first ordinal whose record the source resends under a new ordinal.
+        cut_plan: The cuts that the source must repeat. They may not be committed.
     """
 
     term: int
@@ -96,6 +98,7 @@ class ResumePoint:
     low_ordinal: int
     low_position: bytes
     replays_from: int = 0
+    cut_plan: CutPlan = NO_CUTS
 
     def resume(self, assigned: SourcePartition, stable_offsets: bool) -> SourcePartition:
         """Return the assignment, adjusted to resume here if it has the same term."""
@@ -106,6 +109,7 @@ class ResumePoint:
             resume=self.low_position,
             from_start=not self.low_position,
             next_ordinal=self.low_ordinal if stable_offsets else self.next_ordinal,
+            cut_plan=self.cut_plan,
         )
 
 
@@ -159,6 +163,7 @@ class Partition:
         released: Whether it is ready for another owner; see `release`.
         clock: Its watermark.
         problem: Why it last could not be read.
+        cuts: Its cut plan and the tables that wait for it, or None if it has had no tables.
     """
 
     def __init__(
@@ -173,7 +178,8 @@ class Partition:
         awaits_marks: bool = False,
     ) -> None:
         replays_from = assigned.next_ordinal
-        if left_off is not None and left_off.term == assigned.term:
+        resumes = left_off is not None and left_off.term == assigned.term
+        if left_off is not None and resumes:
             assigned, replays_from = (
                 left_off.resume(assigned, stable_offsets),
                 left_off.replays_from,
@@ -205,6 +211,8 @@ class Partition:
         self.committed_ordinal = assigned.next_ordinal
         self.committed_end = False
         self.released = False
+        plan = assigned.cut_plan
+        self.cuts = Cuts(plan, committed=not resumes) if plan.horizon else None
         self._marks = MarkBuilder(
             self.origin, assigned.next_ordinal, None if stable_offsets else replays_from
         )
@@ -233,7 +241,16 @@ class Partition:
         return not self.dropped and (
             self.low_ordinal > self.committed_ordinal
             or (self._is_finished and not self.committed_end)
+            or self.plan_due
         )
+
+    @property
+    def plan_due(self) -> bool:
+        """Whether the cut plan must be committed without delay."""
+        cuts = self.cuts
+        if cuts is None or not (cuts.held or self.reading):
+            return False
+        return cuts.due(self.low_ordinal)
 
     @property
     def is_committed_to_end(self) -> bool:
@@ -317,7 +334,10 @@ class Partition:
     def commit(self) -> PositionCommit:
         """Return the position that can be committed now."""
         finished = self._is_finished
-        return PositionCommit(self.key, self.term, self.low_ordinal, self.low_position, finished)
+        plan = NO_CUTS if self.cuts is None else self.cuts.to_commit(self.low_ordinal)
+        return PositionCommit(
+            self.key, self.term, self.low_ordinal, self.low_position, finished, plan
+        )
 
     def committed(self, commit: PositionCommit) -> None:
         """Note that the routers have accepted a commit."""
@@ -325,6 +345,8 @@ class Partition:
         if commit.ordinal > self.committed_ordinal:
             self._custody.uncommitted -= commit.ordinal - self.committed_ordinal
             self.committed_ordinal = commit.ordinal
+        if self.cuts is not None:
+            self.cuts.committed(commit.cut_plan, commit.ordinal)
         if commit.finished and not self.committed_end:
             self._custody.ends -= 1
             self.committed_end = True
@@ -339,9 +361,9 @@ class Partition:
         replays_from = self._marks.replays_from
         if replays_from is None or self.low_ordinal > self._marks.first_offset:
             replays_from = self.low_ordinal
-        return ResumePoint(
-            self.term, self.next_ordinal, self.low_ordinal, self.low_position, replays_from
-        )
+        low, end = self.low_ordinal, self.next_ordinal
+        plan = NO_CUTS if self.cuts is None else self.cuts.inheritance(low, end)
+        return ResumePoint(self.term, end, low, self.low_position, replays_from, plan)
 
     def drop(self) -> int:
         """Abandon the partition to another owner, and return how many records it held."""

@@ -6,7 +6,7 @@ each partition resumes after the last batch that arrived. Records lost with the 
 counted, so they are simply read again.
 
 A tombstone for an oversize record takes an ordinal like any other record, and becomes a dead
-letter.
+letter. Tables wait until their cuts are durable (`held_tables`).
 
 A source may have thousands of partitions, so the work per event does not depend on their number.
 When the reader settles, it visits only the partitions whose state has changed.
@@ -14,6 +14,7 @@ When the reader settles, it visits only the partitions whose state has changed.
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import islice
 
 from conveyor_sdk.carrier.frame import Frame
@@ -42,18 +43,21 @@ from conveyor_sidecar.core.events import (
 )
 from conveyor_sidecar.core.lanes.ack_tracking import TrackedFrame
 from conveyor_sidecar.core.lanes.credit import Credit
-from conveyor_sidecar.core.source.batches import BatchRejected, number_batch, number_record
+from conveyor_sidecar.core.source.batches import Batch, BatchRejected, number_batch, number_record
 from conveyor_sidecar.core.source.commits import Commits
+from conveyor_sidecar.core.source.held_tables import HeldTables
 from conveyor_sidecar.core.source.partition import InFlight, Partition, PartitionState, Reading
 from conveyor_sidecar.core.stage.dead_letters import PendingDeadLetters
 from conveyor_sidecar.core.stage.retry import backoff_ms
 from conveyor_sidecar.core.table import (
+    NO_CUTS,
     Instance,
     InstanceKey,
     PartitionKey,
     Pipeline,
     RetryPolicy,
     Stage,
+    TableOutput,
 )
 from conveyor_sidecar.core.timers import Timer
 
@@ -100,6 +104,7 @@ class Reader:
         self.out_edges = OutEdges(context, carrier, letters, self)
         self.watermark = SourceWatermark()
         self._custody = InFlight()
+        self._tables = HeldTables(context, commits)
         self._changed: dict[Partition, None] = {}
         self._wanted: dict[Partition, None] = {}  # Closed and waiting to be opened.
         self._failed: dict[Partition, None] = {}
@@ -160,8 +165,8 @@ class Reader:
         """Apply a newer table to the same assignment."""
         before, self.stage = self.stage, pipeline.stages[instance.stage]
         self.service_id = instance.service_id
-        if self.stage.config != before.config:
-            # The next stream carries the new config and resumes where this one stopped.
+        if (self.stage.config, self.stage.table_output) != (before.config, before.table_output):
+            # The next stream carries the new values and resumes where this one stopped.
             self._close_stream()
         self.out_edges.update(pipeline)
         mine = pipeline.partitions_of(self.key)
@@ -212,6 +217,7 @@ class Reader:
         self._context.left_off[partition.key] = partition.left_off()
         self._context.return_pushes(partition.open_pushes)
         self._context.budget.records -= partition.drop()
+        self._tables.drop(partition)
         self._context.touch(self)
 
     def fence(self, partition: Partition) -> None:
@@ -266,6 +272,7 @@ class Reader:
             event.stream != self._stream
             or partition is None
             or not partition.reading
+            or partition.cuts is not None
             or event.partition in self._revoking
             or self._credit is None
             or self._credit.used_up
@@ -367,6 +374,7 @@ class Reader:
 
     def committed(self, partition: Partition, commit: PositionCommit) -> None:
         """Tell the source and the downstream services that a position is committed."""
+        self._tables.release(partition)
         if self._stream is not None and commit.position:
             self._context.emit(
                 EndedUpTo(self.key, self._stream, partition.key.partition, commit.position)
@@ -384,6 +392,9 @@ class Reader:
             batch = number_batch(
                 event, partition.origin, partition.next_ordinal, partition.stable_offsets
             )
+            has_cuts = batch.cut is not None or partition.cuts is not None
+            if has_cuts:
+                self._check_cut(partition, batch)
         except BatchRejected as refused:
             self.failed(event.stream, f"partition {event.partition!r}: {refused}", 0)
             return False
@@ -393,16 +404,32 @@ class Reader:
         reading.since_ms, reading.push = self._context.now_ms, event.push
         reading.event_time_us = event.event_time_us
         self._context.budget.records += total
-        self._counters.read += total
+        self._counters.read += total if batch.cut is None else batch.cut.rows
         self.watermark.changed[partition] = None
+        if has_cuts:
+            self._tables.submit(partition, batch, partial(self._send, batch, reading))
+        else:
+            self._send(batch, reading)
+        return True
+
+    def _check_cut(self, partition: Partition, batch: Batch) -> None:
+        """Raise `BatchRejected` if a batch is not in the form that the source was asked for."""
+        cuts, cut, frame = partition.cuts, batch.cut, batch.frame
+        if self.stage.table_output is TableOutput.ROWS:
+            if cut is not None:
+                raise BatchRejected("the source sent tables, but `table_output` asks for rows")
+        elif cuts is not None and frame.count:
+            first, end, rows = cut or (frame.offsets[0], frame.offsets[-1] + 1, 0)
+            cuts.check(first, end, rows, partition.next_ordinal)
+
+    def _send(self, batch: Batch, reading: Reading) -> None:
         tracked = TrackedFrame(batch.frame, (reading,))
         for named, failure in batch.named:
             nothing = tracked.fork(batch.frame.select([]))
             self._letters.add(self, nothing, (failure,), named)
-        if count:
+        if batch.frame.count:
             self.out_edges.spread(tracked, batch.frame, [])
         tracked.release()
-        return True
 
     def _reading_ended(self, partition: Partition, reading: Reading, passed: int) -> None:
         if partition.dropped:
@@ -493,9 +520,8 @@ class Reader:
         self._stream = next(self._context.numbers)
         context = self._context
         self._credit = Credit(context.options, context.budget, context.now_ms, self._records_max)
-        self._context.emit(
-            OpenSource(self.key, self._stream, self.term, self.service_id, self.stage.config)
-        )
+        config, output = self.stage.config, self.stage.table_output
+        context.emit(OpenSource(self.key, self._stream, self.term, self.service_id, config, output))
 
     def _close_stream(self) -> None:
         if self._stream is None:
@@ -513,6 +539,7 @@ class Reader:
 
     def _open_partition(self, stream: int, partition: Partition) -> None:
         partition.state = PartitionState.READING
+        cuts = partition.cuts
         self.watermark.changed[partition] = None
         self._context.emit(
             OpenPartition(
@@ -522,6 +549,7 @@ class Reader:
                 partition.term,
                 partition.position,
                 partition.from_start,
+                NO_CUTS if cuts is None else cuts.binding(partition.next_ordinal),
             )
         )
 
@@ -541,6 +569,8 @@ class Reader:
             return
         held = self._custody.records
         blocked = self.out_edges.blocked
+        if self._tables.used and (blocked or self._tables.full):
+            return  # A few tables fill the budget, so withholding credit in records is not enough.
         room = 0 if blocked else self._records_max - held - credit.promised_records
         if credit.renew(0, 0, room, idle=not held and not blocked):
             self._context.emit(

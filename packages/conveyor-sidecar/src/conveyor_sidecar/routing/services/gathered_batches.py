@@ -3,7 +3,7 @@
 The engine's cost per batch does not depend on the batch size, and it merges queued records anyway.
 When the sidecar is CPU-bound, batches of one partition are therefore held briefly until enough have
 arrived. Each batch has already been validated. An isolated short batch is delivered immediately,
-because there is nothing to merge it with.
+because there is nothing to merge it with. A cut of tables is never merged.
 """
 
 from __future__ import annotations
@@ -38,6 +38,8 @@ class CheckedBatch:
         offsets: A u64 column with the source's offsets; empty if it has none.
         oversize: Records that the source reported but could not send.
         oversize_offsets: The offsets of those records, if the source has offsets.
+        rows: If the batch is a cut, a u32 column with the number of rows of each of its tables.
+        first_offset: If the batch is a cut, the offset of its first row.
     """
 
     partition: str
@@ -47,6 +49,8 @@ class CheckedBatch:
     offsets: bytes
     oversize: tuple[Oversize, ...] = ()
     oversize_offsets: tuple[int, ...] = ()
+    rows: bytes = b""
+    first_offset: int = 0
 
 
 class GatheredBatches:
@@ -77,7 +81,9 @@ class GatheredBatches:
         now_s = self._loop.time()
         self._row = self._row + 1 if now_s - self._last_s < _CLOSE_S else 0
         self._last_s = now_s
-        if not (hold or self._held):
+        if batch.rows or not (hold or self._held):
+            if self._held:
+                self.flush()
             self._deliver(batch)
             return
         records, size = len(batch.lengths) // 4, len(batch.body)

@@ -75,6 +75,7 @@ from conveyor_sidecar.routing.services.service_connection import ConnectionLost,
 from conveyor_sidecar.routing.services.service_connections import ServiceConnections
 from conveyor_sidecar.routing.services.service_responses import sink_answer, transform_answer
 from conveyor_sidecar.routing.services.token_rejections import TokenRejections, refusal_reason
+from conveyor_sidecar.routing.table_outputs import TABLE_OUTPUTS
 from conveyor_sidecar.tracing import (
     batch_span,
     begin_batch_span,
@@ -490,6 +491,7 @@ class ServiceCalls:
             database="" if facts is None else facts.database,
             seeks=0 if facts is None else facts.seeks,
             dead_letter_routes=True,
+            table_output=None if facts is None else TABLE_OUTPUTS[facts.table_output],
         )
         call.timeout.FromMilliseconds(effect.timeout_ms)
         if effect.watermark_us is not None:

@@ -71,6 +71,7 @@ from conveyor_sidecar.routing.services.service_responses import (
 )
 from conveyor_sidecar.routing.services.token_rejections import refusal_reason
 from conveyor_sidecar.routing.stream_clients import read_all
+from conveyor_sidecar.routing.table_outputs import TABLE_OUTPUTS
 from conveyor_sidecar.tracing import batch_span, is_traced, traceparent_of
 
 logger = logging.getLogger(__name__)
@@ -275,6 +276,7 @@ class _Stream:
             attempt=1,
             config=service_config(effect.config),
             sidecar=self._owner._sidecar_id,
+            table_output=TABLE_OUTPUTS[effect.table_output],
         )
 
     async def _carry(self, service: LocalService, header: record_pb2.Call) -> str:
@@ -433,6 +435,8 @@ class _Stream:
             offsets_column(batch),
             named,
             named_offsets,
+            batch.rows,
+            batch.first_offset,
         )
         self._gathered.add(checked, hold=self._owner._demand.high)
 
@@ -470,6 +474,8 @@ class _Stream:
             key_hashes=self._owner._key_hashes(effect.source[0], effect.source[1], batch.body),
             traceparent=traceparent,
             event_time_us=event_time_us(batch.body, batch.lengths),
+            rows=batch.rows,
+            first_offset=batch.first_offset,
         )
 
     def _partition_failed(self, failure: source_pb2.SourceFailure) -> SourcePartitionFailed:
