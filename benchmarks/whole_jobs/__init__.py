@@ -1,0 +1,1 @@
+"""Whole pipelines in Conveyor and in other tools; see `jobs.py`."""

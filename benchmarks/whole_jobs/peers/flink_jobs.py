@@ -1,0 +1,88 @@
+"""A job in Flink SQL: `python flink_jobs.py JOB FLIGHTS`, where FLIGHTS is a file or a directory.
+
+Prints the seconds from the job's submission to its end, which excludes the start of the JVM and of
+the local cluster, and query planning.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from pathlib import Path
+
+from pyflink.common import Configuration
+from pyflink.table import EnvironmentSettings, TableEnvironment
+
+INPUT, OUTPUT = os.environ["JOB_INPUT"], os.environ["JOB_OUTPUT"]
+SETTINGS = {
+    "parallelism.default": "2",
+    "execution.checkpointing.interval": "10 s",
+    "execution.checkpointing.mode": "EXACTLY_ONCE",
+    "execution.checkpointing.dir": Path("checkpoints").resolve().as_uri(),
+    "restart-strategy.type": "none",
+    "pipeline.object-reuse": "true",
+    "table.local-time-zone": "UTC",
+    "jobmanager.rpc.address": "127.0.0.1",
+    "jobmanager.bind-host": "127.0.0.1",
+    "taskmanager.host": "127.0.0.1",
+    "taskmanager.bind-host": "127.0.0.1",
+    "rest.address": "127.0.0.1",
+    "rest.bind-address": "127.0.0.1",
+}
+JSON = "'format' = 'json', 'json.timestamp-format.standard' = 'ISO-8601'"
+PARQUET = """'format' = 'parquet', 'parquet.compression' = 'SNAPPY', 'parquet.utc-timezone' = 'true',
+    'parquet.write.int64.timestamp' = 'true'"""
+FLIGHT = "carrier STRING, flight BIGINT, origin STRING, dest STRING, dep_delay BIGINT"
+WEATHER = "temp DOUBLE, wind_speed DOUBLE, visib DOUBLE"
+TIME = "time_hour TIMESTAMP_LTZ(3)"
+WATERMARK = "WATERMARK FOR time_hour AS time_hour - INTERVAL '5' SECOND"
+JOBS = {
+    "hourly": (
+        "origin STRING, window_start TIMESTAMP(3), flights BIGINT, minutes BIGINT, worst BIGINT",
+        JSON,
+        """SELECT origin, window_start, COUNT(*), SUM(dep_delay), MAX(dep_delay)
+        FROM TABLE(TUMBLE(TABLE flights, DESCRIPTOR(time_hour), INTERVAL '1' HOUR))
+        WHERE dep_delay IS NOT NULL GROUP BY origin, window_start, window_end""",
+    ),
+    "copy": (f"{FLIGHT}, {TIME}", PARQUET, "SELECT * FROM flights WHERE dep_delay IS NOT NULL"),
+    "join": (
+        f"{FLIGHT}, {TIME}, {WEATHER}",
+        PARQUET,
+        """SELECT f.*, w.temp, w.wind_speed, w.visib FROM flights f JOIN weather w
+        ON f.origin = w.origin AND w.time_hour BETWEEN f.time_hour AND f.time_hour + INTERVAL '1' SECOND""",
+    ),
+}
+"""The columns and the format of each job's output, and its query."""
+
+
+def main(job: str, flights: str) -> None:
+    """Run the job in a local cluster."""
+    if job != "hourly":
+        os.environ["HADOOP_CLASSPATH"] = f"{os.environ['JOB_JARS']}/*"
+    configuration = Configuration()
+    for name, value in SETTINGS.items():
+        configuration.set_string(name, value)
+    settings = EnvironmentSettings.new_instance().in_streaming_mode()
+    flink = TableEnvironment.create(settings.with_configuration(configuration).build())
+    output_columns, output_format, query = JOBS[job]
+    for name, columns, path, options in (
+        ("flights", f"{FLIGHT}, {TIME}, {WATERMARK}", f"{INPUT}/{flights}", JSON),
+        (
+            "weather",
+            f"origin STRING, {WEATHER}, {TIME}, {WATERMARK}",
+            f"{INPUT}/weather.jsonl",
+            JSON,
+        ),
+        ("results", output_columns, OUTPUT, output_format),
+    ):
+        connector = f"'connector' = 'filesystem', 'path' = 'file://{path}'"
+        flink.execute_sql(f"CREATE TABLE {name} ({columns}) WITH ({connector}, {options})")
+    submitted = flink.execute_sql(f"INSERT INTO results {query}")
+    began = time.monotonic()
+    submitted.wait()
+    print(time.monotonic() - began)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,101 @@
+"""Convert measurements to result rows, and compare them with the project's targets."""
+
+from __future__ import annotations
+
+import statistics
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from consensus.rows import row
+
+from whole_jobs.usage import Measurement
+
+Measured = Mapping[tuple[str, str], Sequence[Measurement]]
+
+FLINK, DLT = ("flink", "flink-2-files"), ("dlt-csv", "dlt-adbc", "dlt-import")
+TARGETS = (
+    *(("hourly", "tables", peer, 1 / 2) for peer in FLINK),
+    ("hourly", "tables", "duckdb", 4),
+    ("hourly", "records", "bytewax", 1),
+    *(("copy", "tables", peer, 1 / 2) for peer in FLINK),
+    *(("load", "tables", peer, 1) for peer in DLT),
+    ("load", "tables", "plain-copy", 3),
+    *(("join", "tables", peer, 1) for peer in FLINK),
+    ("idle", "tables", "records", 2),
+)
+"""A job, a variant, another variant, and the highest acceptable ratio of their times."""
+MEMORY_TARGET_MIB = 1024
+
+
+def result_rows(measured: Measured, flights: int) -> list[dict[str, Any]]:
+    """Return each variant's figures, and a row with the ratio for each target."""
+    rows = []
+    for (job, variant), runs in measured.items():
+        figures = {("time", "s"): [run.seconds for run in runs]}
+        if job == "idle":
+            figures = {("median latency", "ms"): [run.seconds * 1000 for run in runs]}
+        else:
+            figures["throughput", "rows/s"] = [flights / run.seconds for run in runs]
+        if job != "idle" and runs[0].peak_mib:
+            figures["CPU time", "s"] = [sum(run.cpu_seconds.values()) for run in runs]
+            figures["peak memory", "MiB"] = [sum(run.peak_mib.values()) for run in runs]
+        for (metric, unit), values in figures.items():
+            rows.append(row(f"{job}, {variant}", metric, unit, values, bench="jobs"))
+    for job, variant, other, _ in _measured_targets(measured):
+        times = [run.seconds for run in measured[job, variant]]
+        baseline = median_seconds(measured[job, other])
+        rows.append(
+            row(f"{job}, {variant}", f"time beside {other}", "s", times, baseline, bench="jobs")
+        )
+    return rows
+
+
+def table(measured: Measured, flights: int) -> Iterator[str]:
+    """Yield the lines of a Markdown table of all variants."""
+    yield "| Job | Variant | Median | Range | Rows/s | Peak MiB |"
+    yield "|---|---|--:|--:|--:|--:|"
+    for (job, variant), runs in measured.items():
+        factor, unit = (1000, "ms") if job == "idle" else (1, "s")
+        times = sorted(run.seconds * factor for run in runs)
+        median = statistics.median(times)
+        rate = "" if job == "idle" else f"{flights / median:,.0f}"
+        memory = f"{_peak_mib(runs):,.0f}" if runs[0].peak_mib else ""
+        spread = f"{times[0]:.2f} to {times[-1]:.2f}"
+        yield f"| {job} | {variant} | {median:.2f} {unit} | {spread} | {rate} | {memory} |"
+
+
+def verdicts(measured: Measured) -> Iterator[str]:
+    """Yield a line for each target whose variants were measured."""
+    for job, variant, other, limit in _measured_targets(measured):
+        ratio = median_seconds(measured[job, variant]) / median_seconds(measured[job, other])
+        yield (
+            f"{_verdict(ratio <= limit)} {job}: {variant} takes {ratio:.2f} x the time of {other} "
+            f"({1 / ratio:.2f} x its speed); target: at most {limit:g} x the time"
+        )
+    if runs := measured.get(("hourly", "tables")):
+        peak = _peak_mib(runs)
+        yield (
+            f"{_verdict(peak < MEMORY_TARGET_MIB)} hourly: tables peaks at {peak:,.0f} MiB; "
+            f"target: under {MEMORY_TARGET_MIB:,} MiB"
+        )
+
+
+def median_seconds(runs: Sequence[Measurement]) -> float:
+    """Return the median time of a variant's runs."""
+    return statistics.median(run.seconds for run in runs)
+
+
+def _measured_targets(measured: Measured) -> list[tuple[str, str, str, float]]:
+    return [
+        (job, variant, other, limit)
+        for job, variant, other, limit in TARGETS
+        if (job, variant) in measured and (job, other) in measured
+    ]
+
+
+def _peak_mib(runs: Sequence[Measurement]) -> float:
+    return max(sum(run.peak_mib.values()) for run in runs)
+
+
+def _verdict(is_met: bool) -> str:
+    return "met   " if is_met else "MISSED"

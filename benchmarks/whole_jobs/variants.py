@@ -1,0 +1,126 @@
+"""The variants of each job, and how to run one."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from whole_jobs import environments, pipelines
+from whole_jobs.inputs import HALVES, Inputs
+from whole_jobs.pipelines import Program
+from whole_jobs.usage import Measurement
+
+HERE = Path(__file__).parent
+
+
+@dataclass(frozen=True)
+class Script:
+    """A program that runs a job and prints its seconds as the last line.
+
+    Attributes:
+        file: Its path in this directory.
+        arguments: Its arguments after the job's name.
+        environment: The peer whose virtual environment it needs, if any.
+    """
+
+    file: str
+    arguments: tuple[str, ...] = ()
+    environment: str | None = None
+
+
+@dataclass(frozen=True)
+class Variant:
+    """One implementation of a job, and the input files that only it needs."""
+
+    job: str
+    name: str
+    runs: Program | Script
+    files: tuple[str, ...] = ()
+
+    def prepare(self, inputs: Inputs) -> None:
+        """Install and generate what the variant needs, or raise `UnavailableError`."""
+        if isinstance(self.runs, Script) and self.runs.environment:
+            environments.install(self.runs.environment)
+            if self.runs.environment == "flink" and self.job != "hourly":
+                environments.fetch_parquet_jars()
+        for name in (*FILES[self.job], *self.files):
+            inputs.prepare(name)
+
+    def measure(
+        self, directory: Path, settings: Mapping[str, str], timeout_s: float
+    ) -> Measurement:
+        """Run the variant once, with its temporary files and logs in `directory`."""
+        if isinstance(self.runs, Program):
+            return asyncio.run(pipelines.measure(self.runs, directory, settings, timeout_s))
+        peer = self.runs.environment
+        python = environments.python(peer) if peer else sys.executable
+        log = directory / "stderr.log"
+        with (
+            log.open("w") as errors,
+            subprocess.Popen(
+                [python, HERE / self.runs.file, self.job, *self.runs.arguments],
+                cwd=directory,
+                env={**os.environ, **settings, "JOB_JARS": str(environments.JARS)},
+                stdout=subprocess.PIPE,
+                stderr=errors,
+                text=True,
+                start_new_session=True,
+            ) as process,
+        ):
+            try:
+                printed, _ = process.communicate(timeout=timeout_s)
+            except BaseException:
+                os.killpg(process.pid, signal.SIGKILL)  # Includes Flink's JVM.
+                raise
+        if process.returncode:
+            raise RuntimeError(f"{self.runs.file} failed:\n{log.read_text()[-3000:]}")
+        return Measurement(float(printed.splitlines()[-1]))
+
+
+FILES = {
+    "hourly": ("flights.jsonl",),
+    "copy": ("flights.jsonl",),
+    "load": ("flights.csv",),
+    "join": ("flights.jsonl", "weather.jsonl"),
+    "idle": (),
+}
+"""The jobs and their input files."""
+
+
+def _peers(job: str) -> list[Variant]:
+    return [
+        Variant(job, "flink", Script("peers/flink_jobs.py", ("flights.jsonl",), "flink")),
+        Variant(job, "flink-2-files", Script("peers/flink_jobs.py", ("halves",), "flink"), HALVES),
+        Variant(job, "bytewax", Script("peers/bytewax_jobs.py", (), "bytewax")),
+        Variant(job, "duckdb", Script("results.py")),
+    ]
+
+
+VARIANTS = [
+    Variant(
+        "hourly", "tables", Program("hourly_tables.py", ["flights"], ["flown", "per-hour"], "hours")
+    ),
+    Variant("hourly", "records", Program("hourly_records.py", ["flights"], ["per-hour"], "hours")),
+    *_peers("hourly"),
+    Variant("copy", "tables", Program("copy_tables.py", ["flights"], ["flown"], "archive")),
+    *_peers("copy"),
+    Variant("load", "tables", Program("load_tables.py", ["flights"], [], "warehouse")),
+    Variant("load", "dlt-csv", Script("peers/dlt_load.py", ("csv",), "dlt")),
+    Variant("load", "dlt-adbc", Script("peers/dlt_load.py", ("adbc",), "dlt")),
+    Variant("load", "dlt-import", Script("peers/dlt_load.py", ("import",), "dlt")),
+    Variant("load", "plain-copy", Script("peers/copy_load.py")),
+    Variant(
+        "join",
+        "tables",
+        Program("join_tables.py", ["flights", "weather"], ["with-weather"], "archive"),
+    ),
+    *_peers("join"),
+    Variant("idle", "tables", Program("idle.py", ["ticks"], ["identity"], "stopwatch")),
+    Variant("idle", "records", Program("idle.py", ["ticks"], ["identity"], "stopwatch")),
+]
