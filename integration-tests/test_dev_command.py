@@ -27,12 +27,14 @@ def rows(project: Path) -> list[tuple[str, float]]:
 
 
 @contextlib.contextmanager
-def running(project: Path, end: signal.Signals) -> Iterator[Callable[[Callable[[], bool]], None]]:
+def running(
+    project: Path, end: signal.Signals, *flags: str
+) -> Iterator[Callable[[Callable[[], bool]], None]]:
     """Run `conveyor dev` until the end of the block, then send a signal; no process may be left."""
     log = project / "dev.log"
     with log.open("ab") as output:
         process = subprocess.Popen(
-            [program("conveyor"), "dev", str(project)], stdout=output, stderr=output
+            [program("conveyor"), "dev", *flags, str(project)], stdout=output, stderr=output
         )
 
     def wait_for(condition: Callable[[], bool]) -> None:
@@ -55,6 +57,16 @@ def running(project: Path, end: signal.Signals) -> Iterator[Callable[[Callable[[
         time.sleep(0.1)
 
 
+def service_sockets(project: Path) -> list[str]:
+    """Return the sockets on which the project's services listen."""
+    for place in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):
+            words = (place / "cmdline").read_text().split("\0")[:-1]
+            if str(project / "services.py") in words:
+                return [str(one) for one in Path(words[-1]).parent.iterdir()]
+    return []
+
+
 def left_behind(project: Path) -> list[str]:
     """Return the command lines of processes that work for the project."""
     found = []
@@ -67,7 +79,10 @@ def left_behind(project: Path) -> list[str]:
 
 
 @pytest.mark.timeout(180)
-def test_a_new_project_runs_changes_and_goes_on(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "flags", [(), pytest.param(("--processes",), marks=pytest.mark.long)], ids=["one", "several"]
+)
+def test_a_new_project_runs_changes_and_goes_on(tmp_path: Path, flags: tuple[str, ...]) -> None:
     """Each row arrives once across two runs, and a code change applies to later rows.
 
     Neither Ctrl-C nor SIGKILL leaves a process running.
@@ -76,8 +91,10 @@ def test_a_new_project_runs_changes_and_goes_on(tmp_path: Path) -> None:
     project = tmp_path / "shop"
     orders, services = project / "orders.csv", project / "services.py"
     expected = [("tea", 9.0), ("bread", 3.2), ("apples", 2.4), ("coffee", 8.1)]
-    with running(project, signal.SIGINT) as wait_for:
+    with running(project, signal.SIGINT, *flags) as wait_for:
         wait_for(lambda: rows(project) == sorted(expected))
+        sockets = {one.split("/")[-1] for one in service_sockets(project)}
+        assert sockets == ({"1", "1-2", "1-3"} if flags else {"1"})
         text = services.read_text()
         services.write_text(text.replace("return {**order", "return {**order oops"))
         wait_for(lambda: 'services.py", line' in (project / "dev.log").read_text())
@@ -90,7 +107,7 @@ def test_a_new_project_runs_changes_and_goes_on(tmp_path: Path) -> None:
         wait_for(lambda: rows(project) == sorted(expected))
     orders.write_text(orders.read_text() + "7,honey,1,5.00\n")
     expected.append(("honey", 500))
-    with running(project, signal.SIGKILL) as wait_for:
+    with running(project, signal.SIGKILL, *flags) as wait_for:
         wait_for(lambda: expected[-1] in rows(project))
         orders.write_text("order,product,quantity,price\n8,eggs,6,0.30\n")
         wait_for(lambda: "was replaced, or changed" in (project / "dev.log").read_text())

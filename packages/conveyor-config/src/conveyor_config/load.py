@@ -43,6 +43,7 @@ _OF_OTHERS = frozenset(
         "CONVEYOR_ENDPOINT",
         "CONVEYOR_IDENTITY",
         "CONVEYOR_NATIVE",
+        "CONVEYOR_PROCESSES",
         "CONVEYOR_RAFT_ENDPOINT",
     }
 )

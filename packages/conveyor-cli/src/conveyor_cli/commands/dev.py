@@ -19,7 +19,10 @@ KEPT = (ENDPOINT_VARIABLE, "CONVEYOR_SECRETS_DIR")
 @click.argument(
     "path", metavar="[FILE|DIR]", default=".", type=click.Path(exists=True, path_type=Path)
 )
-def dev(*, path: Path) -> None:
+@click.option(
+    "--processes", is_flag=True, help="Run each service in its own process, to use more CPU cores."
+)
+def dev(*, path: Path, processes: bool) -> None:
     """Run a project on this machine, and reload it when files change.
 
     Starts a router, a sidecar and every Python file in the directory that declares services, and
@@ -72,7 +75,7 @@ def dev(*, path: Path) -> None:
         errors = []
         try:
             with Screen() as screen:
-                asyncio.run(run(DevSession(path, screen, port)))
+                asyncio.run(run(DevSession(path, screen, port, processes=processes)))
         except* (ProcessFailedError, BrokenPipeError) as group:
             errors = _single(group)
         if not any(isinstance(error, PortTakenError) for error in errors):

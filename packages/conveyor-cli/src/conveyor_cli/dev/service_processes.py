@@ -150,7 +150,8 @@ class ServiceProcesses:
         if former is not None:
             await _end(former.process)
             self._forget(former.process)
-            former.endpoint.unlink(missing_ok=True)
+            for endpoint in (former.endpoint, *self.endpoints.glob(f"{former.endpoint.name}-*")):
+                endpoint.unlink(missing_ok=True)
 
     async def stop_all(self) -> None:
         """Stop all processes concurrently."""

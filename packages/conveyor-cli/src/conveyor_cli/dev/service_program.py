@@ -27,6 +27,8 @@ from types import TracebackType
 from typing import Any
 
 import conveyor_sdk._runtime.server
+from conveyor_sdk._runtime.processes.children import is_child
+from conveyor_sdk._runtime.processes.groups import Processes
 from conveyor_sdk._runtime.server import DRAIN_S, Server
 from conveyor_sdk.handlers.definition import Service, declared_services
 
@@ -34,9 +36,12 @@ MAIN = "__main__"
 
 
 class Program:
-    """A service file, and the control connection to `conveyor dev`."""
+    """A service file, and the control connection to `conveyor dev`.
 
-    def __init__(self, file: Path, control: socket.socket, key: str, endpoint: str) -> None:
+    A process that `run(processes=...)` has started has no such connection; it follows its parent.
+    """
+
+    def __init__(self, file: Path, control: socket.socket | None, key: str, endpoint: str) -> None:
         self._file = file
         self._control = control
         self._key = key
@@ -53,7 +58,7 @@ class Program:
         try:
             self._load()
         except Exception as error:  # Report any error in the file to its author.
-            if self._served:
+            if self._served or self._control is None:
                 raise
             # A module that failed to import is missing from sys.modules, but must be watched for a
             # fix.
@@ -67,13 +72,19 @@ class Program:
             self.run_services()
         return 0
 
-    def run_services(self, *services: Service, drain: float = DRAIN_S, **place: Any) -> None:
+    def run_services(
+        self,
+        *services: Service,
+        drain: float = DRAIN_S,
+        processes: Processes | None = None,
+        **place: Any,
+    ) -> None:
         """Replace `conveyor_sdk.run`: wait for permission, then serve on the session's socket.
 
         The host and port in `place` are ignored. They apply only when the file runs on its own.
         """
         self._wait_for_turn(services)
-        self._run(*services, host=self._host, drain=drain)
+        self._run(*services, host=self._host, drain=drain, processes=processes)
 
     async def serve_services(
         self, *services: Service, drain: float = DRAIN_S, **place: Any
@@ -84,6 +95,8 @@ class Program:
 
     def _wait_for_turn(self, services: Sequence[Service]) -> None:
         self._served = True
+        if self._control is None:
+            return
         found = services or declared_services()
         if not found:
             self._tell(
@@ -95,7 +108,7 @@ class Program:
         self._tell(services=[[one.word, one.name] for one in found])
         if not self._control.recv(1):
             os._exit(1)  # `conveyor dev` has exited, or the file has changed again.
-        threading.Thread(target=self._end_with_parent, daemon=True).start()
+        threading.Thread(target=_end_with_parent, args=[self._control], daemon=True).start()
 
     def _load(self) -> None:
         """Execute the file as `python FILE` would, so that its functions can be unpickled."""
@@ -112,11 +125,13 @@ class Program:
         directory = self._file.parent
         own = {path for path in (*files, *_loaded_files()) if path.is_relative_to(directory)}
         said = {"key": self._key, "files": sorted(map(str, {self._file, *own})), **what}
+        assert self._control is not None
         self._control.sendall(json.dumps(said).encode() + b"\n")
 
-    def _end_with_parent(self) -> None:
-        self._control.recv(1)
-        os.kill(os.getpid(), signal.SIGTERM)
+
+def _end_with_parent(control: socket.socket) -> None:
+    control.recv(1)
+    os.kill(os.getpid(), signal.SIGTERM)
 
 
 def _loaded_files() -> Iterator[Path]:
@@ -140,8 +155,10 @@ def main() -> None:
     """Run the file that the arguments name."""
     file, control_path, key, endpoint = sys.argv[1:]
     logging.getLogger("conveyor_sdk.server").setLevel(logging.WARNING)
-    control = socket.socket(socket.AF_UNIX)
-    control.connect(control_path)
+    control = None
+    if not is_child():
+        control = socket.socket(socket.AF_UNIX)
+        control.connect(control_path)
     os.chdir(Path(file).parent)
     sys.argv = [file]
     sys.path[0] = str(Path(file).parent)

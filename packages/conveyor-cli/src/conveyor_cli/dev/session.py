@@ -49,6 +49,7 @@ from conveyor_operations.overview.listing import pipeline_statuses
 from conveyor_sdk.push_client import sidecar_address
 
 SIDECAR_VARIABLE = "SIDECAR_ENDPOINT"
+PROCESSES_VARIABLE = "CONVEYOR_PROCESSES"
 ROUTER_PORT, RAFT_PORT, SIDECAR_PORT, DASHBOARD_PORT = 50_051, 50_052, 9_091, 8_080
 POLL_S = 0.1
 """The polling interval for process output."""
@@ -80,11 +81,18 @@ class DevSession:
         path: The project directory, or a file in it.
         screen: Receives all output.
         port: Returns the port to use, given the default port.
+        processes: Whether each service gets a process, unless its file's `run` says otherwise.
     """
 
     def __init__(
-        self, path: Path, screen: Screen, port: Callable[[int], int] = usual_or_free_port
+        self,
+        path: Path,
+        screen: Screen,
+        port: Callable[[int], int] = usual_or_free_port,
+        *,
+        processes: bool = False,
     ) -> None:
+        self._processes = processes
         self._path = path
         self._port = port
         self._screen = screen
@@ -115,6 +123,8 @@ class DevSession:
         ):
             self._logs = LogReader(state / "logs")
             beside = self._define(Path(sockets) / "services")
+            if self._processes:
+                beside[PROCESSES_VARIABLE] = "true"
             async with (
                 ServiceProcesses(self._cluster, Path(sockets), beside) as self._services,
                 LeaderChannel([self._cluster.endpoints]) as channel,

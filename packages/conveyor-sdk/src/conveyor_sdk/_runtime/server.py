@@ -24,6 +24,8 @@ from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
 from conveyor_sdk._runtime.open_calls import OpenCalls
+from conveyor_sdk._runtime.processes.children import Children, Parent, is_child
+from conveyor_sdk._runtime.processes.groups import Group, Processes, from_environment, grouped
 from conveyor_sdk._runtime.servicers import Handlers, InfoServicer, generic_handlers
 from conveyor_sdk._runtime.stalls import StallWatch
 from conveyor_sdk._runtime.stop_signals import stop_signals
@@ -111,6 +113,7 @@ class Server:
         self._pushing = Pushing(self._services, environ, self._token)
         self._apart = ExitStack()
         self._stalls = StallWatch()
+        self._draining = asyncio.Event()
 
     async def __aenter__(self) -> Server:
         """Bind a port and start serving.
@@ -166,6 +169,7 @@ class Server:
         self._stalls.stop()
         # Push sources stop first, because their records may need a sink in this process.
         await self._pushing.stop(drain)
+        self._draining.set()
         await self._health.enter_graceful_shutdown()
         await asyncio.sleep(max(0.0, min(end - time(), HEARD_S)))
         self._handlers.stopping.set()
@@ -259,11 +263,14 @@ async def serve(
     return server
 
 
-async def _until_stopped(server: Server, drain: float, *, until_exit: bool) -> None:
+async def _until_stopped(
+    server: Server, drain: float, *, until_exit: bool, others: Children | Parent | None = None
+) -> None:
     with patient_last_resort(), stop_signals(until_exit=until_exit) as wish:
         async with server:
             names = ", ".join(f"{s.word} {s.name}" for s in server._services)
             _log.info("serving %s on %s:%s", names, server.host, server.port)
+            attending = others and asyncio.create_task(others.attend(wish, server._draining))
             await wish.asked.wait()
             _log.info("draining for at most %s s", drain)
             closing = asyncio.create_task(server.close(drain))
@@ -273,10 +280,28 @@ async def _until_stopped(server: Server, drain: float, *, until_exit: bool) -> N
                 await server.close(0)
             await closing
             insisted.cancel()
+        if attending:
+            await attending
+
+
+def _own_group(
+    whole: Group, processes: Processes | None, drain: float
+) -> tuple[Group, Children | Parent]:
+    """Return what this process serves, and its link to the program's other processes."""
+    _check(whole.services)
+    if is_child():
+        parent = Parent(whole.services)
+        return parent.group, parent
+    own, *rest = grouped(whole, from_environment(os.environ) if processes is None else processes)
+    return own, Children(rest, drain)
 
 
 def run(
-    *services: Service, host: str = LOOPBACK, port: int | None = None, drain: float = DRAIN_S
+    *services: Service,
+    host: str = LOOPBACK,
+    port: int | None = None,
+    drain: float = DRAIN_S,
+    processes: Processes | None = None,
 ) -> None:
     """Serve until SIGTERM or SIGINT, then shut down gracefully. Call it last in a program.
 
@@ -295,6 +320,9 @@ def run(
         port: The port to listen on. Defaults to `PORT`, or else the first free port in the
             discovery range.
         drain: The seconds that calls in flight have to finish at shutdown.
+        processes: True gives each service a process, and so a CPU core, of its own. A list of
+            services or names does so for those only. Each process runs the whole program again.
+            Defaults to `CONVEYOR_PROCESSES`, or else False.
     """
     if not logging.getLogger().handlers:
         logging.basicConfig(
@@ -305,8 +333,10 @@ def run(
     keep_freed_memory()
     try:
         ports = candidate_ports(os.environ) if port is None else [port]
-        server = Server(services or declared_services(), host=host, ports=ports, drain=drain)
-        asyncio.run(_until_stopped(server, drain, until_exit=True))
+        whole = Group(services or declared_services(), host, ports)
+        own, others = _own_group(whole, processes, drain)
+        server = Server(own.services, host=own.host, ports=own.ports, drain=drain)
+        asyncio.run(_until_stopped(server, drain, until_exit=True, others=others))
     except ServeError as error:
         sys.exit(f"error: {error}")
     finally:  # Queued log lines must appear before a traceback.
@@ -317,6 +347,8 @@ def run(
         )
         _last_words()
         os._exit(1)
+    if others.exit_code:
+        sys.exit(others.exit_code)
 
 
 def _last_words() -> None:

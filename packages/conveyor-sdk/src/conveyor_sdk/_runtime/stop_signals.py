@@ -43,6 +43,11 @@ class StopWish:
         elif self._insists(number):
             self.insisted.set()
 
+    def ask(self) -> None:
+        """Request a graceful stop without a signal. Repeating the request has no effect."""
+        if not self.asked.is_set():
+            self.hear(signal.SIGTERM)
+
     def hear_late(self, number: int, frame: object) -> None:
         """Handle a signal while the process is exiting. Only a deliberate repeat kills it."""
         if self._insists(number):

@@ -95,6 +95,11 @@ class SqliteDatabase(Database):
         return self
 
     @property
+    def path(self) -> Path:
+        """The database file."""
+        return self._path
+
+    @property
     def file(self) -> tuple[int, int] | None:
         """The device and inode of the file that the latest transaction used."""
         return self._file

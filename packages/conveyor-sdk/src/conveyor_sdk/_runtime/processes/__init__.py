@@ -1,0 +1,1 @@
+"""Serves the services of one program from several processes."""
