@@ -2,25 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime, timedelta, timezone
 from typing import Any, Generic, TypeVar
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
-from conveyor_sdk.carrier import RECORD_BYTES_MAX
+from conveyor_sdk.carrier import RECORD_BYTES_MAX, native
+from conveyor_sdk.carrier.record_fields import Fields
 from conveyor_sdk.errors import CodecError
-from conveyor_sdk.values.codec import Codec, encode
-from conveyor_sdk.values.metadata import Metadata, checked_metadata
+from conveyor_sdk.values.codec import Codec, decode_all, encode
+from conveyor_sdk.values.metadata import checked_metadata
 from conveyor_sdk.wire import record_pb2
 
 T = TypeVar("T")
 
 PAYLOAD_BYTES_MAX = RECORD_BYTES_MAX - 8
 """The largest payload that fits in a record, allowing for the field's tag and length."""
-_NO_KEY = b""
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
 
@@ -73,24 +73,38 @@ class Record(Generic[T]):
         event_time: datetime | None = None,
         route: str | None = "",
     ) -> None:
-        metadata: Metadata = (key, type or "", headers, event_time, route or "")
-        if key is not _NO_KEY or type or headers or event_time is not None or route:
+        is_plain = not (type or headers or route) and (
+            event_time is None
+            or (_type(event_time) is datetime and _type(event_time.tzinfo) is timezone)
+        )
+        if is_plain and _type(key) is str and key.isascii():
+            key = key.encode()
+        elif not (is_plain and _type(key) is bytes):
             try:
-                metadata = checked_metadata(*metadata)
+                key, type, headers, event_time, route = checked_metadata(  # noqa: A001
+                    key, type, headers, event_time, route
+                )
             except CodecError:
                 if not in_source.get():
                     raise
-        assign = object.__setattr__
-        assign(self, "value", value)
-        assign(self, "key", metadata[0])
-        assign(self, "type", metadata[1])
-        assign(self, "headers", metadata[2] or {})
-        assign(self, "event_time", metadata[3])
-        assign(self, "route", metadata[4])
+        _set_value(self, value)
+        _set_key(self, key)
+        _set_type(self, type or "")
+        _set_headers(self, headers or {})
+        _set_event_time(self, event_time)
+        _set_route(self, route or "")
 
     def to(self, stage: str) -> Record[T]:
         """Return a copy of the record that is routed only to the downstream stage `stage`."""
         return replace(self, route=stage)
+
+
+# The class is frozen. Its slots' own setters are twice as fast as `object.__setattr__`.
+_set_value, _set_key, _set_type, _set_headers, _set_event_time, _set_route = (
+    vars(Record)[name].__set__
+    for name in ("value", "key", "type", "headers", "event_time", "route")
+)
+_type = type
 
 
 def to_wire(value: object) -> record_pb2.Record:
@@ -115,7 +129,39 @@ def other_fields(record: Record[Any]) -> bytes:
     """
     if record.key == b"" and not (record.type or record.headers or record.event_time):
         return b""
+    if native.COMPILED and (
+        fields := native.record_fields.serialized(
+            record.key, record.type, record.headers, record.event_time
+        )
+    ):
+        return fields
     return _metadata(record).SerializeToString()
+
+
+def records_of(
+    payloads: Sequence[bytes], others: list[bytes], codec: Codec
+) -> list[Record[object]] | None:
+    """Like `record_of`, for all records of a call. `others` is empty if none has metadata.
+
+    Returns None if the caller must build them one by one; see `decode_all`.
+    """
+    fields = native.record_fields.parsed(others) if native.COMPILED else None
+    if (others and fields is None) or (values := decode_all(codec, payloads)) is None:
+        return None
+    return list(map(_assembled, values, fields) if fields else map(Record, values))
+
+
+def _assembled(value: object, fields: Fields) -> Record[object]:
+    """Build a `Record` from metadata that its sender has validated."""
+    record: Record[object] = object.__new__(Record)
+    key, kind, headers, event_time = fields
+    _set_value(record, value)
+    _set_key(record, key)
+    _set_type(record, kind)
+    _set_headers(record, headers)
+    _set_event_time(record, event_time)
+    _set_route(record, "")
+    return record
 
 
 def record_of(payload: bytes, others: bytes, codec: Codec) -> Record[object]:
@@ -126,16 +172,13 @@ def record_of(payload: bytes, others: bytes, codec: Codec) -> Record[object]:
     """
     if not others:
         return Record(codec(payload))
+    if native.COMPILED and (fields := native.record_fields.parsed([others])):
+        return _assembled(codec(payload), fields[0])
     message = record_pb2.Record.FromString(others)
-    record: Record[object] = Record(codec(payload))
-    assign = object.__setattr__  # The sender has already validated the metadata.
-    assign(record, "key", message.key)
-    assign(record, "type", message.type)
-    if message.headers:
-        assign(record, "headers", dict(message.headers))
-    if message.HasField("event_time"):
-        assign(record, "event_time", _moment(message.event_time))
-    return record
+    value = codec(payload)
+    headers = dict(message.headers) if message.headers else {}
+    event_time = _moment(message.event_time) if message.HasField("event_time") else None
+    return _assembled(value, (message.key, message.type, headers, event_time))
 
 
 def _metadata(record: Record[Any]) -> record_pb2.Record:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from conveyor_sdk.carrier import loops, native, payloads, record_run
+from conveyor_sdk.carrier import loops, native, payloads, record_fields, record_run
 
 
 @pytest.fixture(scope="module", params=["plain Python", "compiled", "interpreted"])
@@ -18,6 +18,7 @@ def each_kind_of_loops(request: pytest.FixtureRequest) -> Iterator[None]:
         if request.param == "interpreted":
             patch.setattr(native, "loops", loops)
             patch.setattr(native, "payloads", payloads)
+            patch.setattr(native, "record_fields", record_fields)
         if request.param != "compiled":
             patch.setattr(native, "record_run", record_run)
         patch.setattr(native, "COMPILED", request.param != "plain Python")

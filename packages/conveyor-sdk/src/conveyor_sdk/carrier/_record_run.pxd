@@ -4,7 +4,7 @@ cimport cython
 cdef int NOT_TAKEN, TAKEN, LOOK
 cdef object _OFFSET_MAX, monotonic
 cdef Py_ssize_t _KEPT
-cdef list _heads
+cdef list _heads, _tagged
 
 cdef class RecordRun:
     cdef readonly list parts
@@ -34,7 +34,8 @@ cdef class SourceRun(RecordRun):
     @cython.locals(head=bytes, whole=Py_ssize_t)
     cdef Py_ssize_t _size_at(self, Py_ssize_t place)
 
-cdef bytes _payload_field(bytes payload)
+@cython.locals(place=Py_ssize_t, prefix=bytes)
+cdef bytes _prefix(bint of_payload, Py_ssize_t length)
 @cython.locals(head=bytes)
 cdef bytes _head(Py_ssize_t length)
 cdef Py_ssize_t _size(Py_ssize_t length) noexcept

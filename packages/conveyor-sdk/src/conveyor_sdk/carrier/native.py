@@ -11,9 +11,17 @@ import contextlib
 import os
 from typing import TYPE_CHECKING
 
-from conveyor_sdk.carrier import loops, payloads, record_run
+from conveyor_sdk.carrier import loops, payloads, record_fields, record_run
 
-__all__ = ["COMPILED", "VARIABLE", "description", "loops", "payloads", "record_run"]
+__all__ = [
+    "COMPILED",
+    "VARIABLE",
+    "description",
+    "loops",
+    "payloads",
+    "record_fields",
+    "record_run",
+]
 
 VARIABLE = "CONVEYOR_NATIVE"
 
@@ -28,6 +36,8 @@ if not TYPE_CHECKING and os.environ.get(VARIABLE, "").lower() not in {"false", "
     with contextlib.suppress(ImportError):
         from conveyor_sdk.carrier import _payloads as payloads
         from conveyor_sdk.carrier import _record_run as record_run
+    with contextlib.suppress(ImportError):
+        from conveyor_sdk.carrier import _record_fields as record_fields
 
 
 def description() -> str:

@@ -20,6 +20,8 @@ _OFFSET_MAX = 2**63 - 2
 _KEPT = 4096
 _heads: list[bytes] = [b""] * _KEPT
 """The cached prefix for each payload length that has occurred."""
+_tagged: list[bytes] = [b""] * (2 * _KEPT)
+"""The cached tag and length of a `records` field, followed by those of a `payload` field."""
 
 
 class RecordRun:
@@ -48,8 +50,8 @@ class RecordRun:
             others: Its other fields, serialized.
         """
         if others:
-            record = _payload_field(payload) + others
-            self.parts.append(b"\x12" + _varint(len(record)))
+            record = _prefix(True, len(payload)) + payload + others if payload else others
+            self.parts.append(_prefix(False, len(record)))
             self.parts.append(record)
             size = len(record)
         else:
@@ -194,8 +196,15 @@ class SourceRun(RecordRun):
         return whole - _varint_bytes(whole - _varint_bytes(whole))
 
 
-def _payload_field(payload: bytes) -> bytes:
-    return b"\x0a" + _varint(len(payload)) + payload if payload else b""
+def _prefix(of_payload: bool, length: int) -> bytes:
+    """Return the tag and length of a `payload` field or a `records` field."""
+    place = _KEPT + length if of_payload else length
+    if length < _KEPT and _tagged[place]:
+        return _tagged[place]
+    prefix = (b"\x0a" if of_payload else b"\x12") + _varint(length)
+    if length < _KEPT:
+        _tagged[place] = prefix
+    return prefix
 
 
 def _head(length: int) -> bytes:

@@ -3,8 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from datetime import UTC, datetime
 
+from conveyor_sdk.carrier import native
+from conveyor_sdk.state.window_kinds import moment_of
 from conveyor_sdk.wire import record_pb2
+
+_EARLIEST = moment_of(datetime.min.replace(tzinfo=UTC))
+_LATEST = moment_of(datetime.max.replace(tzinfo=UTC))
 
 
 class RecordTimes:
@@ -25,16 +31,34 @@ class RecordTimes:
         """Whether the handler is processing a single record."""
         return self.place() is not None
 
+    def plain_moment(self) -> int | None:
+        """Return the event time of a single record if it is a valid `datetime`, or else None."""
+        place = self.place()
+        if place is None or not self._others:
+            return None
+        if native.COMPILED:
+            return native.record_fields.moment(self._others[place])
+        moment = self.moment()
+        return moment if moment is not None and _EARLIEST <= moment <= _LATEST else None
+
     def moment(self) -> int | None:
         """Return the current record's event time, or the batch's latest. None if there is none."""
         place = self.place()
         if place not in self._known:
             others = self._others if place is None else self._others[place : place + 1]
-            records = map(record_pb2.Record.FromString, others)
-            times = [one.event_time for one in records if one.HasField("event_time")]
-            moments = [time.seconds * 1_000_000 + time.nanos // 1_000 for time in times]
+            moments = [one for one in map(_moment_in, others) if one is not None]
             self._known[place] = max(moments, default=None)
         return self._known[place]
+
+
+def _moment_in(fields: bytes) -> int | None:
+    if native.COMPILED and (moment := native.record_fields.moment(fields)) is not None:
+        return moment
+    record = record_pb2.Record.FromString(fields)
+    if not record.HasField("event_time"):
+        return None
+    time = record.event_time
+    return time.seconds * 1_000_000 + time.nanos // 1_000
 
 
 NO_RECORD = RecordTimes((), lambda: None)

@@ -299,6 +299,12 @@ class State:
             ValueError: The windows overlap, or `time` is missing in a handler that has no single
                 record.
         """
+        if time is ... and type(kind) is Regular and kind.every == kind.size:
+            known = self._windows.get((kind.size, kind.every, name, of, lateness))
+            if known is not None and (moment := self.record_times.plain_moment()) is not None:
+                start = moment - moment % kind.size
+                if (found := known.single(key, start, start + kind.size)) is not None:
+                    return found
         if isinstance(kind, Regular) and kind.every != kind.size:
             raise ValueError(
                 f"a record belongs to several windows of {kind}; use state.windows(kind).of(key, "
@@ -330,7 +336,11 @@ class State:
         Raises:
             ValueError: `lateness` is not a duration.
         """
-        asked = kind, name, of, lateness
+        asked: tuple[object, ...] = (
+            (kind.size, kind.every, name, of, lateness)  # A dataclass is slow to hash.
+            if type(kind) is Regular
+            else (kind, name, of, lateness)
+        )
         if (known := self._windows.get(asked)) is not None:
             return known
         closed_until = self._closed_until(lateness)

@@ -17,6 +17,7 @@ from uuid import UUID
 from conveyor_sdk.errors import Reject, text_of
 from conveyor_sdk.state.advice import is_issued, warn_once
 from conveyor_sdk.state.backends.state_text import changed_type, key_of, value_of
+from conveyor_sdk.state.plain_values import copier_for
 from conveyor_sdk.values import json_text
 from conveyor_sdk.values.json_forms import depicted, fault_in, kind_name, with_article
 from conveyor_sdk.values.typed_values import is_supported, maker_for
@@ -24,6 +25,8 @@ from conveyor_sdk.values.typed_values import is_supported, maker_for
 _EXACT = frozenset({int, str, bool, float, bytes, date, datetime, UUID})
 """Types whose instances need no check: they come back equal, or have no JSON form at all."""
 _JSON = frozenset({int, str, bool, float, type(None)})
+_RECENT_MAX = 4_096
+_RECENT_CHARACTERS_MAX = 256
 
 
 class ValueType:
@@ -73,6 +76,10 @@ class ValueType:
         """
         return stored
 
+    def parsed(self, text: str, key: str) -> Any:
+        """Like `read`, for the stored text."""
+        return value_of(text)
+
 
 UNTYPED = ValueType("values()")
 
@@ -86,6 +93,9 @@ class DeclaredType(ValueType):
         self._name = hint.__name__ if isinstance(hint, type) else str(hint)
         self._make = maker_for(hint) or (lambda stored: stored)
         self._exact = hint if hint in _EXACT else None
+        self._copy = copier_for(hint)
+        self._recent: dict[str, tuple[object, ...]] = {}
+        """Immutable values by their text, because the next record often reads what one wrote."""
 
     def text(self, value: object) -> str:
         """See `ValueType`."""
@@ -99,6 +109,12 @@ class DeclaredType(ValueType):
             raise self._rejected(value, fault_in(value) or text_of(error)) from error
         if value is None or type(value) is self._exact:
             return text, value
+        if self._copy is not None and (back := self._copy(value)) is not None:
+            if back is value and len(text) <= _RECENT_CHARACTERS_MAX:
+                if len(self._recent) >= _RECENT_MAX:
+                    self._recent.clear()
+                self._recent[text] = back
+            return text, back
         try:
             back = self._make(value_of(text))
         except (TypeError, ValueError) as error:
@@ -119,6 +135,10 @@ class DeclaredType(ValueType):
                 f" {self._name}: {text_of(error)}. Declare a type that accepts the stored value,"
                 " then redrive the dead letter."
             ) from error
+
+    def parsed(self, text: str, key: str) -> Any:
+        """See `ValueType`."""
+        return self._recent.get(text) or self.read(value_of(text), key)
 
     def _rejected(self, value: object, why: str) -> Reject:
         return Reject(

@@ -8,7 +8,7 @@ from functools import partial, reduce
 from typing import Any
 
 from conveyor_sdk.state.backends.state_table import Entry
-from conveyor_sdk.state.backends.state_text import key_of, key_text, value_of
+from conveyor_sdk.state.backends.state_text import key_of, key_text
 from conveyor_sdk.state.emissions import Item, TrackedList
 from conveyor_sdk.state.ended_entries import TAKEN_MAX, EndedEntries, ItemSource
 from conveyor_sdk.state.entries import Entries
@@ -21,6 +21,9 @@ from conveyor_sdk.state.window_kinds import (
     moment_of,
     time_of,
 )
+
+_new_tuple = tuple.__new__
+"""Creates a named tuple in half the time that its constructor takes."""
 
 
 class Window:
@@ -73,7 +76,8 @@ class Window:
         if self._entries is None:
             raise ValueError(f"{self} is closed, so its value cannot be changed")
         text, converted = self._type.stored(value)
-        self._entries.put(Entry(self._text, *self._stretch, text))
+        start, end = self._stretch
+        self._entries.put(_new_tuple(Entry, (self._text, start, end, text)))
         self._value = converted
 
     def __repr__(self) -> str:
@@ -121,12 +125,8 @@ class Windows(EndedEntries):
         """
         text, stretches = key_text(key), self._kind.stretches(moment_of(time or datetime.now(UTC)))
         if len(stretches) == 1 and type(self._kind) is Regular:
-            (stretch,) = stretches
-            if not self._is_open(stretch):
-                return []
-            known = self._entries.at(text, stretch[0])
-            value = None if known is None else self._type.read(value_of(known.value), text)
-            return [Window(self._entries, key, text, stretch, value, self._type)]
+            window = self.single(key, *stretches[0], text)
+            return [] if window is None else [window]
         if isinstance(self._kind, Session):
             return [
                 found
@@ -141,6 +141,18 @@ class Windows(EndedEntries):
             Window(self._entries, key, text, stretch, self._value(one) if one else None, self._type)
             for stretch, one in zip(open_ones, several, strict=True)
         ]
+
+    def single(self, key: Hashable, start: int, end: int, text: str = "") -> Window | None:
+        """Internal. Return a key's window with these bounds, or None if it is closed.
+
+        `text` is the result of `key_text`, if the caller has it.
+        """
+        if self._until is not None and end <= self._until:
+            return None
+        text = text or key_text(key)
+        known = self._entries.at(text, start)
+        value = None if known is None else self._type.parsed(known.value, text)
+        return Window(self._entries, key, text, (start, end), value, self._type)
 
     def closed(self, most: int = TAKEN_MAX, *, together: bool = False) -> list[Window]:
         """Remove and return the closed windows, earliest first.
@@ -174,7 +186,7 @@ class Windows(EndedEntries):
         return window
 
     def _value(self, entry: Entry) -> Any:
-        return self._type.read(value_of(entry.value), entry.key)
+        return self._type.parsed(entry.value, entry.key)
 
     def _is_open(self, stretch: Stretch) -> bool:
         return self._until is None or stretch[1] > self._until

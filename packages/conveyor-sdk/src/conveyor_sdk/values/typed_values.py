@@ -302,8 +302,11 @@ def _collection(kind: Any, hint: Any, rules: _Rules) -> Maker:
 
 def _fixed_tuple(hint: Any, rules: _Rules) -> Maker:
     makers = [_maker(argument, _inside(rules)) for argument in typing.get_args(hint)]
+    ready = [one if one in _JSON_SCALARS else None for one in typing.get_args(hint)]
 
     def fixed(value: Any) -> Any:
+        if type(value) is list and list(map(type, value)) == ready:
+            return tuple(value)
         _expect(list, value)
         if len(value) != len(makers):
             raise Misfit(f"{_shown(value)} has {len(value)} values, not {len(makers)}")

@@ -20,7 +20,7 @@ from conveyor_sdk.handlers.calls.call_time import NO_LIMIT, CallTime
 from conveyor_sdk.handlers.calls.failures import handler_errors, unreadable
 from conveyor_sdk.handlers.calls.record_requests import RecordsRequest
 from conveyor_sdk.handlers.definition import Input, Options, Service, input_of
-from conveyor_sdk.record import record_of
+from conveyor_sdk.record import record_of, records_of
 from conveyor_sdk.values.codec import decode_all
 from conveyor_sdk.wire import info_pb2, record_pb2
 
@@ -150,6 +150,8 @@ def read_values(asked: Input, request: RecordsRequest) -> Values:
         )
     if not asked.whole and (decoded := decode_all(codec, payloads)) is not None:
         return Values(range(count), decoded, {})
+    if asked.whole and (records := records_of(payloads, others, codec)) is not None:
+        return Values(range(count), records, {})
     values: list[object] = []
     errors: dict[int, BaseException] = {}
     for index, payload in enumerate(payloads):
