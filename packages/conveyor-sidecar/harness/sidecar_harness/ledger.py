@@ -127,6 +127,9 @@ class Ledger:
         """A source sent records up to `end`."""
         self.read[partition] = max(self.read[partition], end)
 
+    def delivered(self, name: str) -> None:
+        """Check a record that has reached a service or the dead-letter store; see `TableLedger`."""
+
     def wrote(self, stage: str, name: str, lineage: bytes, redriven: bool = False) -> None:
         """A sink wrote a record."""
         if redriven:
@@ -155,6 +158,7 @@ class Ledger:
 
     def buried(self, stage: str, name: str, is_poison: bool = False) -> None:
         """A dead letter was stored."""
+        self.delivered(name)
         self.dead[stage, name] += 1
         minded = is_large(name) or fate(self.scenario.stages[stage], name) is not Fate.FINE
         slow = Slow.DEAD_LETTER in self.scenario.slow.values()

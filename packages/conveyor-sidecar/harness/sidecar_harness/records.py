@@ -121,7 +121,7 @@ def source_name(partition: str, index: int) -> str:
 def source_place(name: str) -> tuple[str, int]:
     """Partition and index of the source record that a record of this name was made of."""
     partition, _, index = name.split(">", maxsplit=1)[0].rstrip("!").partition("/")
-    return partition, int(index)
+    return partition, int(index.partition("~")[0])
 
 
 def event_time_us(name: str) -> int:

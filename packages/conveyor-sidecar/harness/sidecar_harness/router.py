@@ -11,7 +11,9 @@ from conveyor_sidecar.core.effects import PositionCommit, QuarantineRecord
 from conveyor_sidecar.core.events import PositionRefusal
 from conveyor_sidecar.core.stage.quarantine import Quarantine
 from conveyor_sidecar.core.table import (
+    NO_CUTS,
     BatchPolicy,
+    CutPlan,
     Edge,
     Instance,
     Order,
@@ -22,6 +24,7 @@ from conveyor_sidecar.core.table import (
     Stage,
     StageKind,
     Table,
+    TableOutput,
     WatermarkPolicy,
     pushed_partition,
 )
@@ -43,6 +46,15 @@ class _Position:
     position: bytes = b""
     finished: bool = False
     replay_term: int = 0
+    plan: CutPlan = NO_CUTS
+
+    def merge(self, commit: PositionCommit) -> None:
+        """Add a commit's cut plan, and discard what the position has passed."""
+        ordinal = max(self.ordinal, commit.ordinal)
+        ranges = sorted({*self.plan.ranges, *commit.cut_plan.ranges})
+        horizon = max(self.plan.horizon, commit.cut_plan.horizon)
+        ahead = tuple(one for one in ranges if one[0] >= ordinal)
+        self.plan = CutPlan(ahead, horizon) if horizon > ordinal else NO_CUTS
 
 
 class Router:
@@ -302,6 +314,7 @@ class Router:
             if commit.term < known.term:
                 refused.append(PositionRefusal(commit.partition, known.term))
                 continue
+            known.merge(commit)
             if commit.ordinal < known.ordinal:
                 continue
             known.ordinal = commit.ordinal
@@ -342,6 +355,7 @@ class Router:
             finished=known.finished,
             draining=name in self.revoked,
             replay_term=known.replay_term,
+            cut_plan=known.plan,
         )
 
     def _stage(self, name: str) -> Stage:
@@ -357,7 +371,15 @@ class Router:
             stable_offsets=self._scenario.stable_offsets,
             spills=spills,
             watermark=WatermarkPolicy(DISORDER_MS, self._scenario.idle_ms),
+            table_output=self._table_output(name),
         )
+
+    def _table_output(self, name: str) -> TableOutput:
+        if not self._scenario.tables or name != "reader":
+            return TableOutput.ROWS
+        edges = [f"{name}>{target}" for target in self._scenario.stages[name].targets]
+        keyed = Order.KEY in map(self._scenario.orders.get, edges)
+        return TableOutput.BY_KEY if keyed else TableOutput.WHOLE
 
     def _next_term(self) -> int:
         self._term += 1

@@ -46,6 +46,7 @@ class Scenario:
         batch_records: The maximum number of records in a source batch.
         broken: With `BROKEN`, the stage whose first instance fails for every record.
         flapping_ms: How long that instance alternately fails and works. 0 disables flapping.
+        tables: Whether the source sends tables; see `table_sources`.
     """
 
     seed: int
@@ -75,6 +76,7 @@ class Scenario:
     record_ms: int = 0
     broken: str = ""
     flapping_ms: int = 0
+    tables: bool = False
 
     @property
     def calm(self) -> bool:
@@ -235,7 +237,27 @@ def scenario(seed: int) -> Scenario:
         pushed=not stable_offsets and chance.random() < 0.3,
         idle_ms=Random(-3_000_000 - seed).choice((100, 600_000, 600_000)),
     )
-    return _broken_instance(_one_by_one(_backlog(plan)), edges)
+    return _tables(_broken_instance(_one_by_one(_backlog(plan)), edges))
+
+
+def _tables(plan: Scenario) -> Scenario:
+    """In one world in six, let the source send tables, of which no edge drops or filters any."""
+    chance = Random(-9_000_000 - plan.seed)
+    if chance.random() >= 1 / 6:
+        return plan
+    faults = plan.faults - {SEEK}
+    if not plan.faults <= CALM | {BROKEN}:  # Replays are what tests the cut plan.
+        faults |= {chance.choice(("crash", "reassign", "router-outage"))}
+    return replace(
+        plan,
+        tables=True,
+        stable_offsets=True,
+        pushed=False,
+        faults=faults,
+        batch_records=chance.choice((2, 3, 6)),
+        stages={**plan.stages, "reader": replace(plan.stages["reader"], picky=frozenset())},
+        slow={edge: slow for edge, slow in plan.slow.items() if slow is not Slow.DROP},
+    )
 
 
 def _broken_instance(plan: Scenario, edges: list[str]) -> Scenario:

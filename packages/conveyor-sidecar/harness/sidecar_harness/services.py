@@ -116,10 +116,7 @@ class SourceStream:
 
     def _send_from(self, partition: str) -> None:
         first = self._next[partition]
-        end = min(
-            self._scenario.records,
-            first + self._world.chance.randint(1, self._scenario.batch_records),
-        )
+        end = self._batch_end(partition, first)
         if first >= self._scenario.records:
             del self._next[partition]
             self._say(SourceFinished(self.source, self.stream, partition))
@@ -127,6 +124,10 @@ class SourceStream:
             self._emit(partition, first, end)
             self._next[partition] = end
         self.wake()
+
+    def _batch_end(self, partition: str, first: int) -> int:
+        size = self._world.chance.randint(1, self._scenario.batch_records)
+        return min(self._scenario.records, first + size)
 
     def _emit(self, partition: str, first: int, end: int) -> None:
         names = [source_name(partition, index) for index in range(first, end)]
@@ -260,6 +261,9 @@ class ServiceHost:
             kind = CallFailureKind.UNREACHABLE
             report(CallFailed(effect.call_id, kind, "nobody listens"))
             return
+        if self._scenario.tables:
+            for name in names_of(effect.frame):
+                self._ledger.delivered(name)
         if self.flaky_now and effect.instance.stage == self._scenario.stuck:
             report(CallFailed(effect.call_id, CallFailureKind.BUSY, "its destination is down"))
             return

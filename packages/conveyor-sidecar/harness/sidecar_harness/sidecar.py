@@ -7,6 +7,7 @@ time.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from random import Random
 from typing import Any
 
@@ -369,9 +370,15 @@ class SimSidecar:
             if not router.up or self.isolated:
                 report(PositionsFailed(effect.request_id, "no leader"))
                 return
-            refused = router.commit(effect.positions)
             storm = self.world.now_ms < self._scenario.storm_ms
-            if storm and "router-outage" in self._scenario.faults and self.world.odds(0.2):
+            outage = storm and "router-outage" in self._scenario.faults
+            if outage and self._scenario.tables and self.world.odds(0.2):
+                # The request times out, and reaches the routers after its retry.
+                self.world.after(200, partial(router.commit, effect.positions))
+                report(PositionsFailed(effect.request_id, "timed out"))
+                return
+            refused = router.commit(effect.positions)
+            if outage and self.world.odds(0.2):
                 report(PositionsFailed(effect.request_id, "no answer"))
             else:
                 report(PositionsCommitted(effect.request_id, refused))

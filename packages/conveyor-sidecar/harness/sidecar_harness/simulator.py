@@ -22,6 +22,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 
 from sidecar_harness.applications import Applications
@@ -32,6 +33,7 @@ from sidecar_harness.redriver import Redriver
 from sidecar_harness.router import Router
 from sidecar_harness.scenario import Scenario, scenario
 from sidecar_harness.sidecar import SimSidecar
+from sidecar_harness.table_sources import TableLedger, TableStream
 from sidecar_harness.world import World
 
 HEALING_MS = 120_000
@@ -73,7 +75,7 @@ def run(seed: int, tell: bool = False) -> Outcome:
     """Run one world to its end."""
     plan = scenario(seed)
     world = World(seed, tell)
-    ledger = Ledger(plan)
+    ledger = TableLedger(plan) if plan.tables else Ledger(plan)
     try:
         _live(plan, world, ledger)
         problem = ""
@@ -107,6 +109,8 @@ def _live(plan: Scenario, world: World, ledger: Ledger) -> None:
         sidecar.applications = applications
         if plan.pushed:
             sidecar.host.open_stream = applications.open_source
+        if plan.tables:
+            sidecar.host.open_stream = partial(TableStream, world, ledger)
         sidecar.peers = sidecars
         sidecar.router = router
         faults.mind(sidecar)

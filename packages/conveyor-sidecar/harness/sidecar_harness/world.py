@@ -28,10 +28,10 @@ class World:
         self.happened = 0
         self.digest = 0
         self._tell = tell
-        self._queue: list[tuple[int, int, Callable[[], None]]] = []
+        self._queue: list[tuple[int, int, Callable[[], object]]] = []
         self._numbers = count()
 
-    def after(self, wait_ms: int, action: Callable[[], None]) -> None:
+    def after(self, wait_ms: int, action: Callable[[], object]) -> None:
         """Schedule `action` after a delay. Simultaneous events run in order."""
         heapq.heappush(self._queue, (self.now_ms + wait_ms, next(self._numbers), action))
 
