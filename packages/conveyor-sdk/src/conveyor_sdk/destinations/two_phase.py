@@ -111,7 +111,7 @@ class PendingRows:
         self.rows: list[Any] = []
 
     def write(self, row: Any) -> None:
-        """Add a row. It is passed to the target's `prepare` after the handler returns."""
+        """Add a row or a table. The target's `prepare` receives it unchanged, as one item."""
         self.rows.append(row)
 
 

@@ -58,6 +58,16 @@ def fit_row(columns: Struct, row: object) -> tuple[dict[str, Any], Struct]:
     return _struct(columns, fields, type(row), ())
 
 
+def fit_value(field: Field, given: object, column: str) -> tuple[Any, Field]:
+    """Like `fit_row`, for one value of a column."""
+    return _field(field, given, (column,))
+
+
+def column_name(columns: Struct, name: str) -> str:
+    """Return the spelling of a name among the columns, or raise `ValueError` if it is invalid."""
+    return _name(columns, name, ())
+
+
 def _plain(value: Any, path: str) -> Any:
     """Return None, one of `SCALARS`, a mapping, a list or a tuple."""
     while not (

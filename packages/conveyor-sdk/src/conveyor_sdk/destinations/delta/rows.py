@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import groupby
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
+from conveyor_sdk.tables.frames import is_table
+
 if TYPE_CHECKING:
     import pyarrow as pa
+
+    from conveyor_sdk.destinations.delta.column_types import Struct
+    from conveyor_sdk.destinations.delta.table_values import FittedTable
 
 
 class Rows:
@@ -24,17 +30,41 @@ class Rows:
         self._columns = delta_types.struct_of(columns)
         self._has_columns = bool(self._columns.fields)
         self._partition_by = partition_by
-        self._rows: list[dict[str, Any]] = []
+        self._rows: list[dict[str, Any] | FittedTable] = []
 
     def write(self, row: object) -> None:
         """Add a row: a dictionary, a dataclass, a named tuple or a pydantic model.
+
+        An Arrow, Polars or pandas table adds all its rows.
 
         A column that the row lacks is null. A column that the table lacks is added to the table.
 
         Raises:
             ValueError: A value does not fit its column. The row is not added.
         """
+        if type(row) is not dict and is_table(row):
+            self._write_table(row)
+            return
         values, columns = self._fit(self._columns, row)
+        for name in self._partition_columns(columns):
+            _check_partition(name, values.get(name))
+        self._columns = columns
+        self._rows.append(values)
+
+    def _write_table(self, table: object) -> None:
+        from conveyor_sdk.destinations.delta.table_values import fit_table  # noqa: PLC0415
+
+        fitted, columns = fit_table(self._columns, table)
+        if not fitted.count:
+            return
+        for name in self._partition_columns(columns):
+            for value in fitted.distinct(name):
+                _check_partition(name, value)
+        self._columns = columns
+        self._rows.append(fitted)
+
+    def _partition_columns(self, columns: Struct) -> list[str]:
+        """Check that a table can have these columns, and return its partition columns."""
         if not self._has_columns and not self._rows:
             typed = {one.name.lower() for one in self._types.arrow_fields(columns)}
             if not typed - {name.lower() for name in self._partition_by}:
@@ -42,6 +72,7 @@ class Rows:
                     "the first row of a table needs a value that is not null or empty, outside its"
                     " partition columns. Declare the columns with schema="
                 )
+        found = []
         for name in self._partition_by:
             known = columns.spellings.get(name.lower(), name)
             if known not in columns.fields or columns.fields[known].type is None:
@@ -49,9 +80,8 @@ class Rows:
                     f"the partition column {name!r} has no type yet, and the row has no value for"
                     " it. Declare it with schema="
                 )
-            _check_partition(known, values)
-        self._columns = columns
-        self._rows.append(values)
+            found.append(known)
+        return found
 
     @contextmanager
     def part(self) -> Iterator[None]:
@@ -72,18 +102,27 @@ class Rows:
             one
             for one in self._types.arrow_fields(self._columns)
             if not self._columns.fields[one.name].is_generated
-            or any(row.get(one.name) is not None for row in self._rows)
+            or any(_has_value(row, one.name) for row in self._rows)
         ]
-        return self._arrow.Table.from_pylist(self._rows, self._arrow.schema(fields))
+        schema, tables = self._arrow.schema(fields), []
+        for is_row, some in groupby(self._rows, lambda one: isinstance(one, dict)):
+            if is_row:
+                tables.append(self._arrow.Table.from_pylist(list(some), schema))
+            else:
+                tables += [one.with_schema(schema) for one in some if not isinstance(one, dict)]
+        return self._arrow.concat_tables(tables)
 
     def untyped_columns(self) -> list[str]:
         """Return the new lists, maps and structs that `whole` leaves out for lack of a type."""
         return list(self._types.untyped(self._columns))
 
 
-def _check_partition(name: str, values: Mapping[str, object]) -> None:
+def _has_value(rows: dict[str, Any] | FittedTable, name: str) -> bool:
+    return rows.get(name) is not None if isinstance(rows, dict) else rows.has_value(name)
+
+
+def _check_partition(name: str, value: object) -> None:
     """Reject a value that readers would not get back: the log stores it as a string."""
-    value = values.get(name)
     if value == "":
         raise ValueError(
             f"column {name!r} is a partition column, in which Delta Lake reads an empty string as"

@@ -38,6 +38,7 @@ from conveyor_sdk.destinations.formats.row_lines import (
 )
 from conveyor_sdk.destinations.sqlite.database import SqliteDatabase
 from conveyor_sdk.errors import Busy
+from conveyor_sdk.tables.frames import is_table
 
 NOTES = ".conveyor.sqlite"
 BEGUN = ".conveyor.begun"
@@ -68,12 +69,13 @@ class Files:
         """Each file's line count and columns before the current `part` first wrote to it."""
 
     def write(self, row: Row | Any, name: str) -> None:
-        """Append a row to a file.
+        """Append a row, or the rows of a table, to a file.
 
         Args:
             row: A dictionary, a dataclass or a pydantic model. If the name ends in `.csv` or
                 `.tsv`, the first row defines the columns; otherwise the row is a line of JSON. A
-                string or bytes is written as one line, unchanged.
+                string or bytes is written as one line, unchanged. An Arrow, Polars or pandas
+                table is written like its rows.
             name: The file's path within the directory. The file and its parent directories are
                 created if needed. A final `.gz` compresses it.
 
@@ -85,7 +87,9 @@ class Files:
         addition = self._additions.get(name) or self._open(name)
         self._before.setdefault(name, (len(addition.lines), addition.columns))
         row_format = format_of(name)
-        if row_format.delimiter and (fields := fields_of(row)) is not None:
+        if type(row) is not dict and is_table(row):
+            addition.lines += _table_lines(row, addition, name)
+        elif row_format.delimiter and (fields := fields_of(row)) is not None:
             addition.lines += _csv_lines(cells_of(fields), addition, row_format.delimiter)
         else:
             addition.lines.append(line_of(row, name, row_format))
@@ -293,6 +297,26 @@ def _columns_in(file: Any, name: str, row_format: RowFormat) -> Sequence[str]:
 
 def _csv_lines(row: Mapping[str, str], addition: _Addition, delimiter: str) -> list[bytes]:
     """Return a row's CSV line, preceded by the header if the file has none yet."""
+    header = _header(row, addition, delimiter)
+    return [*header, csv_line([row.get(column) for column in addition.columns], delimiter)]
+
+
+def _table_lines(table: object, addition: _Addition, name: str) -> list[bytes]:
+    """Return a table's lines, preceded by the header if a CSV file has none yet."""
+    from conveyor_sdk.destinations.formats import table_lines  # noqa: PLC0415 - needs pyarrow
+
+    row_format = format_of(name)
+    if not row_format.delimiter:
+        return table_lines.json_lines(table, name, row_format)
+    cells = table_lines.Cells(table)
+    if not cells.columns:
+        return []
+    header = _header(cells.columns, addition, row_format.delimiter)
+    return [*header, cells.lines(addition.columns, row_format.delimiter)]
+
+
+def _header(row: Mapping[str, object], addition: _Addition, delimiter: str) -> list[bytes]:
+    """Check a row's columns against the file's. Return the header if the file has none yet."""
     lines = []
     if not addition.columns:
         addition.columns = tuple(row)
@@ -300,9 +324,9 @@ def _csv_lines(row: Mapping[str, str], addition: _Addition, delimiter: str) -> l
     if strangers := row.keys() - set(addition.columns):
         raise ValueError(
             f"the file has the columns {', '.join(addition.columns)}, but the row also has "
-            f"{', '.join(sorted(strangers))}"
+            f"{', '.join(sorted(strangers))}. Drop the extra columns, or write to another file"
         )
-    return [*lines, csv_line([row.get(column) for column in addition.columns], delimiter)]
+    return lines
 
 
 @contextmanager

@@ -11,7 +11,7 @@ from __future__ import annotations
 import enum
 import importlib.util
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from datetime import date, datetime, time, timedelta
 from decimal import Context, Decimal, Inexact, InvalidOperation
 from functools import cache
@@ -184,20 +184,3 @@ def scalar_types() -> Mapping[str | None, Any]:
         "timestamp": pa.timestamp("us"),
         "timestamp with time zone": pa.timestamp("us", "UTC"),
     }
-
-
-def parquet_of(rows: Sequence[Mapping[str, object]], columns: Mapping[str, Any]) -> bytes:
-    """Return a Parquet file with rows from `typed` and their settled column types."""
-    import pyarrow as pa  # noqa: PLC0415 - an extra
-    from pyarrow import parquet  # noqa: PLC0415
-
-    scalars = scalar_types()
-
-    def arrow_type(kind: Any) -> Any:
-        if isinstance(kind, dict):
-            return pa.struct({key: arrow_type(one) for key, one in kind.items()})
-        return pa.list_(arrow_type(kind[0])) if isinstance(kind, list) else scalars[kind]
-
-    file = pa.BufferOutputStream()
-    parquet.write_table(pa.Table.from_pylist(rows, pa.schema(arrow_type(columns))), file)
-    return bytes(file.getvalue())

@@ -72,20 +72,21 @@ def cells_of(fields: Mapping[Any, object]) -> dict[str, str]:
     """
     if not fields:
         raise ValueError("a CSV row needs at least one column")
-    cells = {str(key): _cell(key, value) for key, value in fields.items()}
+    cells = {str(key): cell_of(key, value) for key, value in fields.items()}
     "".join([*cells, *cells.values()]).encode()  # fails now, with its own record
     return cells
 
 
-def _cell(column: object, value: object) -> str:
+def cell_of(column: object, value: object) -> str:
+    """Return one cell; see `cells_of`."""
     if value is None or (isinstance(value, float) and math.isnan(value)):
         return ""
     if isinstance(value, enum.Enum):
-        return _cell(column, value.value)
+        return cell_of(column, value.value)
     if isinstance(value, str | int | float):
         return str(value)
     if isinstance(value, dict | list | tuple):
-        return _json(value, {str(column): value}).decode()
+        return json_of(value, str(column))
     try:
         form = form_of(value)
     except TypeError as error:
@@ -94,7 +95,12 @@ def _cell(column: object, value: object) -> str:
         return str(value)
     if form is not None and isinstance(value, date | time | timedelta):
         return str(value)
-    return _cell(column, form)
+    return cell_of(column, form)
+
+
+def json_of(value: object, column: str) -> str:
+    """Return a column's value as JSON, or raise a `ValueError` that names the column."""
+    return _json(value, {column: value}).decode()
 
 
 def _json(value: object, named: object) -> bytes:

@@ -30,6 +30,7 @@ from conveyor_sdk.errors import Busy, CodecError, DefinitionError, both_names
 from conveyor_sdk.readers.kafka.client import Client, Settings
 from conveyor_sdk.readers.kafka.records import EPOCH, MILLISECOND, TOMBSTONE
 from conveyor_sdk.record import Record
+from conveyor_sdk.tables.frames import is_table
 from conveyor_sdk.values.codec import encode
 
 if TYPE_CHECKING:
@@ -71,28 +72,39 @@ class Messages:
         """The buffered messages, as keyword arguments for the producer."""
         self._bytes_max = bytes_max
 
-    def write(self, record: object, topic: str) -> None:
-        """Write a message to a topic.
+    def write(self, record: object, topic: str, *, key: str = "", event_time: str = "") -> None:
+        """Write a message to a topic, or one message for each row of a table.
 
         Args:
             record: The message's value, encoded like a record's payload, or a `Record`, which also
                 supplies the key, headers and event time. A `Record` is a tombstone if it has a key
                 and the value `None`, or an empty value and the header `conveyor-tombstone`.
+                The rows of an Arrow, Polars or pandas table become JSON objects.
             topic: The topic name. It must exist, unless the cluster creates topics automatically.
+            key: The column of a table that holds each message's key.
+            event_time: The column of a table that holds each message's event time.
 
         Raises:
             CodecError: The value cannot be encoded, or exceeds `message.max.bytes`.
         """
+        if is_table(record):
+            from conveyor_sdk.destinations.kafka.table_messages import messages_of  # noqa: PLC0415 - needs pyarrow
+
+            messages = messages_of(record, topic, key, event_time)
+            self._check_size(max((len(one["value"]) for one in messages), default=0))
+            self.written += messages
+            return
+        if key or event_time:
+            raise CodecError(
+                "key= and event_time= name columns of a table. For a single message, write"
+                " Record(value, key=..., event_time=...)"
+            )
         if not isinstance(record, Record):
             record = Record(record)
         message: dict[str, Any] = {"topic": topic, "key": record.key or None, "value": None}
         if record.value is not None or not record.key:
             message["value"] = encode(record.value)
-        if len(message["value"] or b"") > self._bytes_max:
-            raise CodecError(
-                f"a message of {len(message['value'])} bytes is too large for Kafka:"
-                f" message.max.bytes of the KafkaDestination's config is {self._bytes_max}"
-            )
+        self._check_size(len(message["value"] or b""))
         headers = dict(record.headers)
         if headers.pop(TOMBSTONE, None) == "true" and not message["value"]:
             message["value"] = None
@@ -101,6 +113,13 @@ class Messages:
         if record.event_time is not None:
             message["timestamp"] = (record.event_time - EPOCH) // MILLISECOND
         self.written.append(message)
+
+    def _check_size(self, size: int) -> None:
+        if size > self._bytes_max:
+            raise CodecError(
+                f"a message of {size} bytes is too large for Kafka:"
+                f" message.max.bytes of the KafkaDestination's config is {self._bytes_max}"
+            )
 
     @contextmanager
     def part(self) -> Iterator[None]:

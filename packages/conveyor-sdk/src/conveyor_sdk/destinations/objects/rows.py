@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
@@ -18,13 +18,16 @@ from conveyor_sdk.destinations.formats.row_lines import (
 )
 from conveyor_sdk.destinations.objects.columns import Columns
 from conveyor_sdk.destinations.objects.manifest import OWN
+from conveyor_sdk.tables.frames import is_table
 
 NAME_BYTES_MAX = 700
 PART_BYTES_MAX = 200
 """These limits leave room for the commit suffix within an S3 key and a file name."""
 
-_Line = bytes | Mapping[str, Any]
-"""A dictionary is a row of CSV or Parquet, whose columns are known only with the last row."""
+_Line = Any
+"""Bytes are finished lines. The columns of CSV and Parquet are known only with the last row, so a
+row of those is kept as a dictionary, and a table as `Cells` or as an Arrow table.
+"""
 
 
 class Objects:
@@ -41,12 +44,13 @@ class Objects:
         self._columns: dict[str, Columns] = {}
 
     def write(self, row: Row | Any, name: str) -> None:
-        """Add a row to the object called `name` that this call creates.
+        """Add a row, or the rows of a table, to the object called `name` that this call creates.
 
         Args:
             row: A dictionary, a dataclass or a pydantic model. It is a row of a table if the name
                 ends in `.csv`, `.tsv` or `.parquet`, and a line of JSON otherwise. A string or
-                bytes is written as one line, unchanged.
+                bytes is written as one line, unchanged. An Arrow, Polars or pandas table is
+                written like its rows.
             name: The object's name. It may contain directories, and may end in `.gz` unless it is
                 Parquet. The commit number and a random tag are inserted before the suffix:
                 `monday/sales.csv` becomes `monday/sales-000000000042-TAG.csv`.
@@ -56,10 +60,14 @@ class Objects:
         """
         if name not in self._columns:
             _check(name)
-        row_format, fields = format_of(name), fields_of(row)
+        row_format = format_of(name)
         if name not in self._columns:
-            is_table = row_format.parquet or row_format.delimiter
-            self._columns[name] = self._stored_columns(name) if is_table else {}
+            has_columns = row_format.parquet or row_format.delimiter
+            self._columns[name] = self._stored_columns(name) if has_columns else {}
+        if type(row) is not dict and is_table(row):
+            self._write_table(row, name)
+            return
+        fields = fields_of(row)
         columns = before = self._columns[name]
         line: _Line
         if row_format.parquet:
@@ -77,6 +85,24 @@ class Objects:
             line = line_of(row, name, row_format)
         self._lines.append((name, line, before))
         self._columns[name] = columns
+
+    def _write_table(self, table: object, name: str) -> None:
+        from conveyor_sdk.destinations.formats import parquet_tables, table_lines  # noqa: PLC0415 - need pyarrow
+
+        row_format = format_of(name)
+        columns = before = self._columns[name]
+        line: _Line
+        if row_format.parquet:
+            line, types = parquet_tables.typed_table(table, before)
+            columns = parquet_rows.merged(before, types)
+        elif row_format.delimiter:
+            cells = table_lines.Cells(table)
+            line, columns = cells if cells.columns else None, before | dict.fromkeys(cells.columns)
+        else:
+            line = b"\n".join(table_lines.json_lines(table, name, row_format)) or None
+        if line is not None:
+            self._lines.append((name, line, before))
+            self._columns[name] = columns
 
     @contextmanager
     def part(self) -> Iterator[None]:
@@ -105,15 +131,21 @@ class Objects:
 def _content(name: str, lines: list[Any], columns: Columns) -> bytes:
     row_format = format_of(name)
     if row_format.parquet:
-        return parquet_rows.parquet_of(lines, columns)
-    if any(isinstance(line, dict) for line in lines):
+        from conveyor_sdk.destinations.formats.parquet_tables import parquet_of  # noqa: PLC0415 - needs pyarrow
+
+        return parquet_of(lines, columns)
+    if not all(isinstance(line, bytes) for line in lines):
         lines = [
-            line
-            if isinstance(line, bytes)
-            else csv_line(map(line.get, columns), row_format.delimiter)
+            _csv_text(line, columns, row_format.delimiter)
             for line in (dict(zip(columns, columns, strict=True)), *lines)
         ]
     return joined(lines, row_format)
+
+
+def _csv_text(line: _Line, columns: Columns, delimiter: str) -> bytes:
+    if isinstance(line, dict):
+        return csv_line(map(line.get, columns), delimiter)
+    return line if isinstance(line, bytes) else bytes(line.lines(columns, delimiter))
 
 
 def _check(name: str) -> None:

@@ -7,7 +7,7 @@ local to the transaction, and are sent together with its BEGIN and COMMIT.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cache
 from typing import Any
@@ -138,6 +138,26 @@ class PostgresConnection(psycopg.Connection[Any]):
     @cursor_factory.setter
     def cursor_factory(self, cursor: type[Any]) -> None:
         self._cursor_class = _checking(cursor)  # type: ignore[arg-type]  # classes are hashable
+
+    def write(self, table: object, name: str, *, key: str | Sequence[str] = ()) -> None:
+        """Write the rows of a table with `COPY`.
+
+        Columns are matched by name, and those that `table` lacks get their defaults. If this
+        raises, no row is written.
+
+        Args:
+            table: An Arrow, Polars or pandas table.
+            name: An existing table, written as in SQL: `sales`, `shop.sales` or `"Daily Sales"`.
+            key: The columns of a primary key or unique index. A row then updates the existing row
+                with its key, and the last of several rows with one key wins.
+
+        Raises:
+            ValueError: The table or a column does not exist, or a value cannot be converted.
+            psycopg.Error: The server has rejected a row.
+        """
+        from conveyor_sdk.destinations.postgresql.table_writes import write_table  # noqa: PLC0415 - needs pyarrow
+
+        write_table(self, table, name, key)
 
     def wait(self, *arguments: Any, **options: Any) -> Any:
         """Run one exchange with the server, as psycopg does for every operation."""

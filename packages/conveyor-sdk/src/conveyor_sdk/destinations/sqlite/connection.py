@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from types import TracebackType
 from typing import Literal
@@ -40,6 +40,27 @@ class HandlerConnection(sqlite3.Connection):
                 self.execute("ROLLBACK TO handler")
             self.execute("RELEASE handler")
         return False
+
+    def write(self, table: object, name: str, *, key: str | Sequence[str] = ()) -> None:
+        """Insert the rows of a table.
+
+        Columns are matched by name, and those that `table` lacks get their defaults. If this
+        raises, no row is written.
+
+        Args:
+            table: An Arrow, Polars or pandas table.
+            name: An existing table, written as in SQL: `sales`, `shop.sales` or `"Daily Sales"`.
+            key: The columns of a primary key or unique index. A row then updates the existing row
+                with its key, and the last of several rows with one key wins.
+
+        Raises:
+            ValueError: The table or a column does not exist, or a value cannot be converted.
+            sqlite3.Error: SQLite has rejected a row.
+        """
+        from conveyor_sdk.destinations.sqlite.table_writes import write_table  # noqa: PLC0415 - needs pyarrow
+
+        with self:
+            write_table(self, table, name, key)
 
     def go_on(self) -> None:
         """Raise `Busy` if SQLite has rolled the transaction back, as it does on a full disk.
