@@ -48,6 +48,22 @@ class ItemSource(NamedTuple):
     emissions: Emissions
 
 
+class Progress(NamedTuple):
+    """Takes the place of `EndedEntries` for a declared operator, which emits whole tables.
+
+    Attributes:
+        given_out: No later output has an earlier event time.
+        has_more: Whether more outputs are ready.
+        is_polled: Always True.
+        latest_us: Always None, because each row has its own event time.
+    """
+
+    given_out: int
+    has_more: bool
+    is_polled: bool = True
+    latest_us: None = None
+
+
 class EndedEntries:
     """Base class of `Windows`, `Timers` and the sides of a `Join`.
 

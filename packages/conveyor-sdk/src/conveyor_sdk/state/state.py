@@ -14,7 +14,7 @@ from conveyor_sdk.errors import both_names
 from conveyor_sdk.state.backends.persistent_values import FOREVER
 from conveyor_sdk.state.backends.state_table import SEEKS, WATERMARK, Entry
 from conveyor_sdk.state.emissions import Emissions
-from conveyor_sdk.state.ended_entries import EndedEntries, ItemSource, Late
+from conveyor_sdk.state.ended_entries import EndedEntries, ItemSource, Late, Progress
 from conveyor_sdk.state.entries import Entries
 from conveyor_sdk.state.joins import Join, JoinSide
 from conveyor_sdk.state.keyed.keyed_lists import KeyedLists
@@ -97,7 +97,7 @@ class State:
         self._maps: dict[tuple[object, ...], KeyedMaps] = {}
         self._lasting_ones: dict[str, PersistentDictionary] = {}
         now = None if watermark is None else moment_of(watermark)
-        self._looked_at: list[tuple[str, EndedEntries]] = []
+        self._looked_at: list[tuple[str, EndedEntries | Progress]] = []
         self._windows: dict[tuple[object, ...], Windows] = {}
         """Cached, because handlers ask for their windows with every record."""
         self._joins: dict[tuple[object, ...], Join] = {}
@@ -154,6 +154,14 @@ class State:
             if one.is_polled or not polled_only:
                 before[name] = max(one.given_out or 0, before.get(name, 0))
         return min([self._now, *before.values()]) or None
+
+    def report_progress(self, name: str, given_out: int, *, has_more: bool) -> None:
+        """Internal. Record the progress of a state whose results are not tracked as items.
+
+        The arguments after the state's name are those of `Progress`.
+        """
+        others = [one for one in self._looked_at if one[0] != name]
+        self._looked_at = [*others, (name, Progress(given_out, has_more))]
 
     def end(self) -> None:
         """Record that everything was emitted at the end of input."""

@@ -87,7 +87,7 @@ class Session(WindowKind):
     """Windows that grow with each record and end after a gap."""
 
     pause: int
-    merge: Callable[[Any, Any], Any]
+    merge: Callable[[Any, Any], Any] | None
 
     def stretches(self, moment: int) -> Sequence[Stretch]:
         """Return a record's own interval. Sessions that overlap it are merged."""
@@ -148,13 +148,15 @@ def sliding(size: str | timedelta, *, every: str | timedelta) -> WindowKind:
     return Regular(length, step)
 
 
-def session(pause: str | timedelta, *, merge: Callable[[Any, Any], Any]) -> WindowKind:
+def session(
+    pause: str | timedelta, *, merge: Callable[[Any, Any], Any] | None = None
+) -> WindowKind:
     """Define session windows, which end when a key has had no record for a while.
 
     Args:
         pause: The gap in event time that ends a session, such as `"30m"`.
         merge: Combines the values of two sessions that an out-of-order record connects. The earlier
-            session's value is the first argument.
+            session's value is the first argument. `State` requires it, and `aggregate` does not.
 
     Raises:
         ValueError: `pause` is not a duration.

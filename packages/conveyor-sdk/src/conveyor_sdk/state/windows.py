@@ -128,6 +128,8 @@ class Windows(EndedEntries):
             window = self.single(key, *stretches[0], text)
             return [] if window is None else [window]
         if isinstance(self._kind, Session):
+            if self._kind.merge is None:
+                raise TypeError("windows in state need session(..., merge=FUNCTION); add merge=")
             return [
                 found
                 for stretch in stretches
