@@ -1,7 +1,7 @@
 """The `@transform` and `@sink` decorators.
 
-Each one chooses between a plain and a transactional service. The transactional code is
-imported on demand, because most services do not need it.
+Each one chooses between a plain and a transactional service. The code for transactions and
+for tables is imported on demand, because most services do not need it.
 """
 
 from __future__ import annotations
@@ -11,11 +11,15 @@ from typing import TYPE_CHECKING, Any, overload
 
 from conveyor_sdk.errors import DefinitionError, both_names
 from conveyor_sdk.handlers.calls.called_service import Limits
-from conveyor_sdk.handlers.definition import Options, asks_for_state
+from conveyor_sdk.handlers.definition import Options, asks_for_state, asks_for_table
 from conveyor_sdk.handlers.sinks import Sink
+from conveyor_sdk.handlers.tabular.options import TableOptions
 from conveyor_sdk.handlers.transforms import Transform
+from conveyor_sdk.tables.frames import MISSING_EXTRA, has_extra
 
 if TYPE_CHECKING:
+    import pyarrow as pa
+
     from conveyor_sdk.destinations.database import Database
 
 
@@ -32,6 +36,10 @@ def transform(
     batch_bytes: int = 0,
     concurrency: int = 1,
     database: Database | None = None,
+    schema: pa.Schema | None = None,
+    key: str | None = None,
+    event_time: str | None = None,
+    row_for_row: bool = False,
 ) -> Callable[[Callable[..., Any]], Transform]: ...
 def transform(
     function: Callable[..., Any] | None = None,
@@ -45,6 +53,10 @@ def transform(
     batch_bytes: int = 0,
     concurrency: int = 1,
     database: Database | None = None,
+    schema: pa.Schema | None = None,
+    key: str | None = None,
+    event_time: str | None = None,
+    row_for_row: bool = False,
 ) -> Transform | Callable[[Callable[..., Any]], Transform]:
     """Declare a transform, which turns each input record into zero or more outputs.
 
@@ -62,6 +74,8 @@ def transform(
     - A plain or async generator yields any number of outputs.
     - A function whose parameter is annotated `list[...]` receives a batch. It returns one entry per
       input, in order: an output, None, or an exception for that input.
+    - A function whose parameter is annotated `pyarrow.Table`, `pyarrow.RecordBatch`,
+      `polars.DataFrame` or `pandas.DataFrame` receives a table, and returns or yields tables.
 
     The handler may also take `ctx` (a `Context`), and `state` (a `conveyor_sdk.state.State`) or
     `db` (a connection inside a transaction).
@@ -82,21 +96,68 @@ def transform(
         database: The `SqliteDatabase` or `PostgresDatabase` behind `state` and `db`. Each record
             changes it exactly once. If None, `state` is stored at the location in `CONVEYOR_STATE`,
             by default in the working directory.
+        schema: The `pyarrow.Schema` to which a table handler's input is converted.
+        key: The column of output tables with each row's key. By default that of the input.
+        event_time: The column of output tables with each row's event time. By default that of the
+            input.
+        row_for_row: Declares that a stateless table handler returns one row per input row, in
+            order, and that no row depends on another. It then receives many records as one table.
 
     Raises:
         DefinitionError: The function cannot be used as a transform.
     """
     options = Options(name, version, labels or {}, timeout)
     limits = Limits(batch, batch_bytes, concurrency)
+    tables = TableOptions(schema, key, event_time, row_for_row)
 
     def declare(handler: Callable[..., Any]) -> Transform:
-        if database is not None or asks_for_state(handler):
-            from conveyor_sdk.handlers.transactional import database_transforms  # noqa: PLC0415
-
-            return database_transforms.DatabaseTransform(handler, options, limits, database)
-        return Transform(handler, options, limits)
+        return _transform(handler, options, limits, database, tables)
 
     return declare if function is None else declare(function)
+
+
+def _transform(
+    handler: Callable[..., Any],
+    options: Options,
+    limits: Limits,
+    database: Database | None,
+    tables: TableOptions,
+) -> Transform:
+    is_transactional = database is not None or asks_for_state(handler)
+    if _takes_tables("transform", handler, tables):
+        if is_transactional:
+            from conveyor_sdk.handlers.tabular import database_transforms as stored  # noqa: PLC0415
+
+            return stored.DatabaseTableTransform(handler, options, limits, database, tables)
+        from conveyor_sdk.handlers.tabular import transforms  # noqa: PLC0415
+
+        return transforms.TableTransform(handler, options, limits, tables)
+    if is_transactional:
+        from conveyor_sdk.handlers.transactional import database_transforms  # noqa: PLC0415
+
+        service: Transform = database_transforms.DatabaseTransform(
+            handler, options, limits, database
+        )
+    else:
+        service = Transform(handler, options, limits)
+    if tables.key is not None or tables.event_time is not None:
+        service.emit_tables(tables)
+    return service
+
+
+def _takes_tables(word: str, handler: Callable[..., Any], tables: TableOptions) -> bool:
+    """Return whether a handler takes tables, and check that it can have these options."""
+    name = f"@{word} {getattr(handler, '__name__', handler)}"
+    if asks_for_table(handler):
+        if not has_extra():
+            raise DefinitionError(f"{name}: {MISSING_EXTRA}")
+        return True
+    if tables.schema is not None or tables.row_for_row:
+        raise DefinitionError(
+            f"{name}: schema= and row_for_row= need a handler that takes a table; annotate its "
+            "parameter, for example as pyarrow.Table"
+        )
+    return False
 
 
 @overload
@@ -114,6 +175,7 @@ def sink(
     idempotent: bool = False,
     destination: Database | None = None,
     database: Database | None = None,
+    schema: pa.Schema | None = None,
 ) -> Callable[[Callable[..., Any]], Sink]: ...
 def sink(
     function: Callable[..., Any] | None = None,
@@ -129,6 +191,7 @@ def sink(
     idempotent: bool = False,
     destination: Database | None = None,
     database: Database | None = None,
+    schema: pa.Schema | None = None,
 ) -> Sink | Callable[[Callable[..., Any]], Sink]:
     """Declare a sink, which writes records to an external system.
 
@@ -140,7 +203,8 @@ def sink(
 
     The handler is a plain or async function. It takes one value, or a batch if its parameter is
     annotated `list[...]`, and optionally `ctx`. When it returns, its records are acknowledged, so
-    they must be durably written by then.
+    they must be durably written by then. A parameter that is annotated `pyarrow.Table`,
+    `pyarrow.RecordBatch`, `polars.DataFrame` or `pandas.DataFrame` receives a table.
 
     Without a `destination`, delivery is at least once. A redelivered record has the same
     `ctx.record_id`, which a sink can use as an idempotency key.
@@ -169,6 +233,7 @@ def sink(
             through a `db` parameter, inside a transaction, and each record takes effect exactly
             once.
         database: The former name of `destination`.
+        schema: The `pyarrow.Schema` to which a table handler's input is converted.
 
     Raises:
         DefinitionError: The function cannot be used as a sink, or both `destination` and `database`
@@ -180,8 +245,15 @@ def sink(
         raise DefinitionError(both_names("@sink", "destination", "database"))
     options = Options(name, version, labels or {}, timeout)
     limits = Limits(batch, batch_bytes, concurrency)
+    tables = TableOptions(schema)
 
     def declare(handler: Callable[..., Any]) -> Sink:
+        if _takes_tables("sink", handler, tables):
+            from conveyor_sdk.handlers.tabular import sinks  # noqa: PLC0415
+
+            if destination is not None:
+                return sinks.DatabaseTableSink(handler, options, limits, destination, tables)
+            return sinks.TableSink(handler, options, limits, tables, idempotent=idempotent)
         if destination is not None:
             from conveyor_sdk.handlers.transactional import database_sinks  # noqa: PLC0415
 

@@ -18,7 +18,8 @@ from datetime import timedelta
 
 from conveyor_sdk.errors import DefinitionError
 from conveyor_sdk.record import Record
-from conveyor_sdk.values.codec import Codec, codec_for
+from conveyor_sdk.tables.frames import form_for
+from conveyor_sdk.values.codec import Codec, codec_for, decode_bytes
 from conveyor_sdk.wire import info_pb2
 
 NAME_PATTERN = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
@@ -175,6 +176,22 @@ def asks_for_state(function: Callable[..., typing.Any]) -> bool:
     return "state" in required and len(required) > 1
 
 
+def asks_for_table(function: Callable[..., typing.Any]) -> bool:
+    """Return whether a required parameter of a handler has a table class as its type hint."""
+    try:
+        hints = typing.get_type_hints(_written(function))
+        asked = inspect.signature(function).parameters.values()
+    except Exception:  # `parameters` reports this.
+        return False
+    return any(one.default is one.empty and _is_table_hint(hints.get(one.name)) for one in asked)
+
+
+def _is_table_hint(hint: object) -> bool:
+    """Whether a hint is a user's table class, or the `Batch` that built-in operators take."""
+    module = getattr(hint, "__module__", None)
+    return form_for(hint) is not None or module == "conveyor_sdk.handlers.tabular.batches"
+
+
 @dataclass(frozen=True, slots=True)
 class Input:
     """The input that a handler's signature asks for.
@@ -184,12 +201,14 @@ class Input:
         wants_context: The handler has a `ctx` parameter.
         codec: Decodes one payload.
         whole: The handler takes each value wrapped in a `Record`.
+        table: The class of the table that the handler takes, if it takes one.
     """
 
     batched: bool
     wants_context: bool
     codec: Codec
     whole: bool = False
+    table: object = None
 
 
 def input_of(service: Service, given: Collection[str] = ()) -> Input:
@@ -213,6 +232,8 @@ def input_of(service: Service, given: Collection[str] = ()) -> Input:
             "annotated list[...]) and optionally ctx"
         )
     ((name, hint),) = hints.items()
+    if _is_table_hint(hint):
+        return Input(False, wants_context, decode_bytes, table=hint)
     if name == "record" and hint is inspect.Parameter.empty and "state" in given:
         hint = Record  # State needs keys and event times.
     batched = hint is list or typing.get_origin(hint) is list
@@ -225,6 +246,6 @@ def input_of(service: Service, given: Collection[str] = ()) -> Input:
     if codec is None:
         raise service.refused(
             f"cannot decode a payload to {value!r} for parameter {name}; use bytes, str, dict, a "
-            "dataclass or Record"
+            "dataclass, Record, or a table such as pyarrow.Table"
         )
     return Input(batched, wants_context, codec, whole)

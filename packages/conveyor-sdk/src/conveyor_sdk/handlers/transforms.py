@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 from conveyor_sdk.carrier import RECORD_BYTES_MAX, native
 from conveyor_sdk.carrier.outputs import parents_of
 from conveyor_sdk.carrier.requests import every_input
-from conveyor_sdk.errors import Outcome, Partial, Reject, Retry
+from conveyor_sdk.errors import CodecError, Outcome, Partial, Reject, Retry
 from conveyor_sdk.handlers.calls.call_time import NO_LIMIT, CallTime
 from conveyor_sdk.handlers.calls.called_service import (
     Arguments,
@@ -36,7 +36,9 @@ from conveyor_sdk.handlers.calls.failures import (
 )
 from conveyor_sdk.handlers.calls.record_requests import TransformRequest
 from conveyor_sdk.handlers.definition import Options, Shape
+from conveyor_sdk.handlers.tabular.options import TableOptions
 from conveyor_sdk.record import PAYLOAD_BYTES_MAX, Record, other_fields
+from conveyor_sdk.tables.frames import Form, Keyed, form_for, to_arrow
 from conveyor_sdk.values.codec import encode, with_payload
 from conveyor_sdk.wire import closed_pb2, info_pb2
 
@@ -56,6 +58,8 @@ class Outputs:
         self._parents: list[int] = []
         self._routes: dict[int, str] = {}
         """The route of each output that has one, by output index."""
+        self._rows: dict[int, int] = {}
+        """The number of rows of each output that is a table, by output index."""
         self._mark = (0, 0)
 
     def begin(self) -> None:
@@ -64,11 +68,14 @@ class Outputs:
 
     def undo(self) -> None:
         """Discard the outputs added since `begin`."""
-        count, size = self._mark
+        self._cut_back(*self._mark)
+
+    def _cut_back(self, count: int, size: int) -> None:
         self.run.cut_back(count, size)
         del self._parents[count:]
-        for place in [place for place in self._routes if place >= count]:
-            del self._routes[place]
+        for by_index in (self._routes, self._rows):
+            for place in [place for place in by_index if place >= count]:
+                del by_index[place]
 
     def add(self, parent: int, value: object, inherited: bytes | None = None) -> None:
         """Add one output of the input `parent`. If this raises, nothing is added.
@@ -83,20 +90,45 @@ class Outputs:
             return
         run, others = self.run, self._request.others
         count, size = run.count, run.size
+        route = ""
         if isinstance(value, Record):
-            added = run.add(encode(value.value), other_fields(value))
-            if value.route:
-                self._routes[count] = value.route
-        elif inherited is not None:
-            added = run.add(encode(value), inherited)
-        else:
-            added = run.add(encode(value), others[parent] if others else b"")
+            value, inherited, route = value.value, other_fields(value), value.route
+        elif inherited is None:
+            inherited = others[parent] if others else b""
+        if type(value) is not dict and _is_sent_as_table(type(value)):
+            self._add_table(parent, value, inherited, route)
+            return
+        added = run.add(encode(value), inherited)
+        if route:
+            self._routes[count] = route
         self._parents.append(parent)
         if added > RECORD_BYTES_MAX or run.size > ANSWER_BYTES_MAX:
             run.cut_back(count, size)
             del self._parents[count:]
             self._routes.pop(count, None)
             raise too_large(added) if added > RECORD_BYTES_MAX else AnswerFull
+
+    def _add_table(self, parent: int, value: object, inherited: bytes, route: str) -> None:
+        """Add a table in the form that the call asks for."""
+        keyed = value if isinstance(value, Keyed) else Keyed(value)
+        table, run = to_arrow(keyed.table), self.run
+        from conveyor_sdk.tables import wire_records  # noqa: PLC0415 - it imports Arrow
+
+        columns = wire_records.Columns(keyed.key, keyed.event_time)
+        output, before = self._request.call.table_output, (run.count, run.size)
+        records = wire_records.wire_records(table, columns, output, inherited)
+        if fault := next((one.fault for one in records if one.fault), ""):
+            raise CodecError(f"cannot emit a row: {fault}")
+        for payload, others, rows, _ in records:
+            if rows:
+                self._rows[run.count] = rows
+            if route:
+                self._routes[run.count] = route
+            run.add(payload, others)
+        self._parents += [parent] * len(records)
+        if run.size > ANSWER_BYTES_MAX:
+            self._cut_back(*before)
+            raise AnswerFull
 
     def add_bytes(
         self, parents: Sequence[int], others: list[bytes], values: list[object], place: int
@@ -123,6 +155,7 @@ class Outputs:
         rest = closed_pb2.ClosedTransformResponse(
             parents=() if isinstance(parents, range) else parents,
             routes=[self._routes.get(place, "") for place in range(count)] if self._routes else (),
+            rows=[self._rows.get(place, 0) for place in range(count)] if self._rows else (),
             failures=failures(errors),
             batch_id=self._request.batch_id,
         )
@@ -135,19 +168,28 @@ class Outputs:
         The response for an input without outputs is empty.
         """
         parts, parents = self.run.parts, self._parents
-        if len(parents) == count and not self._routes and isinstance(parents_of(parents), range):
+        is_plain = not (self._routes or self._rows)
+        if len(parents) == count and is_plain and isinstance(parents_of(parents), range):
             return list(map(b"".join, zip(parts[::2], parts[1::2], repeat(_own_outputs(1)))))
         answers, place = [b""] * count, 0
         for parent, several in Counter(parents).items():
             end = place + several
             answers[parent] = b"".join([*parts[2 * place : 2 * end], _own_outputs(several)])
-            if self._routes:
+            if not is_plain:
                 routes = [self._routes.get(one, "") for one in range(place, end)]
-                if any(routes):
-                    rest = closed_pb2.ClosedTransformResponse(routes=routes)
-                    answers[parent] += rest.SerializeToString()
+                rows = [self._rows.get(one, 0) for one in range(place, end)]
+                rest = closed_pb2.ClosedTransformResponse(
+                    routes=routes if any(routes) else (), rows=rows if any(rows) else ()
+                )
+                answers[parent] += rest.SerializeToString()
             place = end
         return answers
+
+
+@lru_cache(maxsize=256)
+def _is_sent_as_table(kind: Any) -> bool:
+    """A plain pandas frame is not, because it has a JSON form. `TableOptions` wraps it instead."""
+    return kind is Keyed or form_for(kind) not in (None, Form.PANDAS)
 
 
 @lru_cache(maxsize=64)
@@ -160,6 +202,7 @@ class Transform(CalledService):
     """A transform service, as returned by `@transform`."""
 
     kind = info_pb2.KIND_TRANSFORM
+    tables: TableOptions | None = None
 
     def __init__(self, function: Callable[..., Any], options: Options, limits: Limits) -> None:
         super().__init__(function, options, limits)
@@ -168,6 +211,10 @@ class Transform(CalledService):
                 "a generator cannot take a batch; take single records, or return a list with one "
                 "entry per record"
             )
+
+    def emit_tables(self, tables: TableOptions) -> None:
+        """Give the tables that a handler of records emits their key and event-time columns."""
+        self.tables, self.handler = tables, tables.applied_to(self.handler)
 
     def at_end(self, function: F) -> F:
         """Register a function that emits the remaining results at the end of input.

@@ -1,8 +1,9 @@
 """Tables: rows in Arrow format, and operators that compute on their columns."""
 
-from .frames import is_table, to_arrow
+from .frames import Keyed, is_table, to_arrow
 
 __all__ = [
+    "Keyed",
     "is_table",
     "to_arrow",
 ]

@@ -8,6 +8,7 @@ from __future__ import annotations
 import enum
 import functools
 import importlib.util
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from conveyor_sdk.errors import CodecError, text_of
@@ -28,6 +29,24 @@ class Form(enum.Enum):
 
 
 _FORMS = {form.value: form for form in Form}
+
+
+@dataclass(frozen=True, slots=True)
+class Keyed:
+    """A table that a transform emits, with the columns that hold its keys and event times.
+
+    Use it when the outputs of one transform need different columns. Otherwise pass `key=` and
+    `event_time=` to `@transform`.
+
+    Attributes:
+        table: A `pyarrow.Table` or `RecordBatch`, or a Polars or pandas `DataFrame`.
+        key: The column with each row's key, if any.
+        event_time: The column with each row's event time, if any.
+    """
+
+    table: Any
+    key: str = ""
+    event_time: str = ""
 
 
 def form_for(hint: object) -> Form | None:

@@ -17,6 +17,7 @@ from conveyor_sdk.state.window_kinds import microseconds
 from conveyor_sdk.testing.results import PipelineRun
 from conveyor_sdk.testing.run import Run
 from conveyor_sdk.testing.scenario import Scenario
+from conveyor_sdk.testing.table_rows import table_outputs
 
 Duration = float | str | timedelta
 """A number of seconds, or a string such as `"10s"`."""
@@ -176,6 +177,7 @@ async def run_pipeline_async(
         crashes=crashes,
         seed=(secrets.randbelow(10**6) if seed is None else seed) if by_chance else None,
         incarnation=time_ns() if fresh else 0,
+        table_outputs=table_outputs(sources, stages),
     )
     if not by_chance:
         return await Run(sources, stages, scenario).to_end()

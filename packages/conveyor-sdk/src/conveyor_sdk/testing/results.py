@@ -22,6 +22,8 @@ class DeadLetter:
         detail: The stack trace, if there was one, or an excerpt of the value that could not be
             encoded.
         attempts: The number of attempts.
+        rows: The number of rows, if a whole table failed. The payload is then an Arrow IPC stream.
+            The payload of a single bad row is a JSON object.
     """
 
     stage: str
@@ -29,17 +31,18 @@ class DeadLetter:
     reason: str
     detail: str
     attempts: int
+    rows: int = 1
 
 
 @dataclass(slots=True)
 class PipelineRun:
-    """The result of `run_pipeline`.
+    """The result of `run_pipeline`. A table counts as its number of rows.
 
     Attributes:
         records_read: The number of records that the sources produced.
         filtered: The number of transform inputs that had no output and did not fail.
         written: The values that the sink accepted, or that left the last transform. JSON payloads
-            are decoded.
+            are decoded, and each row of a table is a dictionary of Python values.
         dead_letters: The records that failed, and the values that could not be encoded.
         oversize: The records that exceeded the size limit, as the source reported them.
         positions: The committed position of each partition that was read. With several sources, a

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from random import Random
 
 from conveyor_sdk.errors import SdkError
 from conveyor_sdk.testing.results import PIPELINE
 from conveyor_sdk.wire import record_pb2
+from conveyor_sdk.wire.tables_pb2 import TABLE_OUTPUT_UNSPECIFIED, TableOutput
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +35,8 @@ class Scenario:
     seed: int | None
     """The random seed, or None if nothing is random."""
     incarnation: int
+    table_outputs: Mapping[str, TableOutput.ValueType] = field(default_factory=dict)
+    """By service name, what the service emits for a table. By default, JSON rows."""
 
     def __post_init__(self) -> None:
         if self.batch < 1:
@@ -61,4 +64,6 @@ class Scenario:
             sidecar="test",
             incarnation=self.incarnation,
             dead_letter_routes=True,
+            table_output=self.table_outputs.get(name, TABLE_OUTPUT_UNSPECIFIED),
+            last_attempt=attempt >= self.attempts,
         )

@@ -6,12 +6,15 @@ finally dead-lettered.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from functools import partial
 
 from conveyor_sdk._runtime.workers import Workers
 from conveyor_sdk.carrier import (
+    LINEAGE_BYTES,
     Frame,
+    TransformAnswer,
     derive,
     encode_call,
     service_request,
@@ -27,11 +30,13 @@ from conveyor_sdk.testing.crashes import Crashed, Crashes
 from conveyor_sdk.testing.repeats import FirstAnswers
 from conveyor_sdk.testing.results import DeadLetter, PipelineRun
 from conveyor_sdk.testing.scenario import Scenario
+from conveyor_sdk.testing.table_rows import records_of, row_count, rows_of, with_skipped
 from conveyor_sdk.testing.virtual_time import VirtualTime
 from conveyor_sdk.values.codec import decode_json
-from conveyor_sdk.wire import closed_pb2, record_pb2, sink_pb2
+from conveyor_sdk.wire import record_pb2, sink_pb2
 
 BUSY_TRIES_MAX = 100
+_UNCOUNTED = (record_pb2.FAILURE_KIND_BUSY, record_pb2.FAILURE_KIND_ROWS)
 
 
 class Stages:
@@ -66,6 +71,8 @@ class Stages:
         """Like `ends`, for transforms that have windows and no `at_end`."""
         self._under_way = PipelineRun()
         """The results so far of the records in flight."""
+        self._bad_rows: dict[tuple[CalledService, bytes], set[int]] = {}
+        """The dead-lettered rows by stage and table ID. Like dead letters, they survive a crash."""
 
     async def carry(self, frame: Frame, place: int = 0) -> bool:
         """Pass records through the stages from index `place` on.
@@ -93,7 +100,7 @@ class Stages:
         if not frame.count:
             return
         if place == len(self._stages):
-            self._written(frame)
+            self._written(frame, None)
             return
         stage, attempts = self._stages[place], self._scenario.attempts
         busy = 0
@@ -109,10 +116,12 @@ class Stages:
                     await self._through(place, frame.select([index]), min(attempt + 1, attempts))
                 failures = [failure for failure in failures if not failure.shared]
             again = self._sort_out(stage, frame, failures, attempt, busy)
-            if all(f.kind == record_pb2.FAILURE_KIND_BUSY for f in failures):
-                busy += 1
-            else:
+            if any(failure.kind not in _UNCOUNTED for failure in failures):
                 attempt += 1
+            elif not any(failure.rows for failure in failures):
+                busy += 1
+            if skipped := {f.index: [one.row for one in f.rows] for f in failures if f.rows}:
+                frame = with_skipped(frame, skipped)
             frame = frame.select(again)
 
     async def _transform(
@@ -124,19 +133,40 @@ class Stages:
             answered = await self._call(stage, frame, attempt)
         answer = split_transform_response(answered)
         if self._scenario.crashes and not remembers:
-            self._first_answers.compare(stage.name, frame, answer)
+            self._first_answers.compare(stage, frame, answer)
             for part in frame.split((frame.count + 1) // 2, len(frame.body)):
                 again = split_transform_response(await self._call(stage, part, attempt))
-                self._first_answers.compare(stage.name, part, again)
+                self._first_answers.compare(stage, part, again)
         if answer.given_out_us is not None:
             self._given_out[stage] = answer.given_out_us
-        outputs = derive(frame, answer.body, answer.lengths, answer.parents, stage.name)
+        outputs = derive(
+            frame, answer.body, answer.lengths, answer.parents, stage.name, rows=answer.rows
+        )
         if frame.origins[0].stage == stage.name:  # This is an end-of-input record.
             self.gave = bool(outputs.count)
         else:
-            ended = len(set(answer.parents)) + len(answer.failures)
-            self._under_way.filtered += frame.count - ended
+            self._under_way.filtered += self._filtered(stage, frame, answer, outputs)
         return answer.failures, self._without_dead_letters(stage, outputs, answer.routes, attempt)
+
+    def _filtered(
+        self, stage: Transform, inputs: Frame, answer: TransformAnswer, outputs: Frame
+    ) -> int:
+        """Return by how many rows the inputs that did not fail exceed their outputs."""
+        made: Counter[int] = Counter()
+        for parent, output in zip(answer.parents, records_of(outputs), strict=True):
+            made[parent] += row_count(output)
+        failed, dead = {one.index for one in answer.failures}, self._dead_rows(stage, inputs)
+        return sum(
+            max(0, (record.table.rows or 1) - len(dead[place]) - made[place])
+            for place, record in enumerate(records_of(inputs))
+            if place not in failed
+        )
+
+    def _dead_rows(self, stage: CalledService | None, frame: Frame) -> list[set[int]]:
+        """Return the dead-lettered rows of each record."""
+        if stage is None or not self._bad_rows:
+            return [set()] * frame.count
+        return [self._bad_rows.get((stage, one), set()) for one in _ids(frame)]
 
     def _without_dead_letters(
         self, stage: Transform, outputs: Frame, routes: Sequence[str], attempt: int
@@ -145,8 +175,8 @@ class Stages:
         if not any(map(is_dead_letter, routes)):
             return outputs
         self._under_way.dead_letters += [
-            DeadLetter(stage.name, payload, *reason_and_detail(route), attempt)
-            for payload, route in zip(_payloads(outputs), routes, strict=True)
+            DeadLetter(stage.name, one.payload, *reason_and_detail(route), attempt, row_count(one))
+            for one, route in zip(records_of(outputs), routes, strict=True)
             if is_dead_letter(route)
         ]
         return outputs.select([n for n, route in enumerate(routes) if not is_dead_letter(route)])
@@ -159,7 +189,7 @@ class Stages:
             written = await self._call(stage, frame, attempt)
         failures = sink_pb2.SinkResponse.FromString(written).failures
         failed = {failure.index for failure in failures}
-        self._written(frame.select([i for i in range(frame.count) if i not in failed]))
+        self._written(frame.select([i for i in range(frame.count) if i not in failed]), stage)
         return failures
 
     def _sort_out(
@@ -172,19 +202,34 @@ class Stages:
     ) -> list[int]:
         """Return the indexes of the records to retry, and dead-letter the other failures."""
         again: list[int] = []
-        records = _payloads(frame)
+        records = records_of(frame)
         for failure in failures:
+            record = records[failure.index]
+            if failure.kind == record_pb2.FAILURE_KIND_ROWS:
+                self._dead_letter_rows(stage, _ids(frame)[failure.index], failure, attempt)
+                again += [failure.index] * (len(failure.rows) < row_count(record))
+                continue
             is_busy = failure.kind == record_pb2.FAILURE_KIND_BUSY
             retried = busy < BUSY_TRIES_MAX if is_busy else attempt < self._scenario.attempts
             if failure.kind != record_pb2.FAILURE_KIND_REJECT and retried:
                 again.append(failure.index)
                 continue
+            reason, detail = failure.reason, failure.detail
             self._under_way.dead_letters.append(
-                DeadLetter(
-                    stage.name, records[failure.index], failure.reason, failure.detail, attempt
-                )
+                DeadLetter(stage.name, record.payload, reason, detail, attempt, row_count(record))
             )
         return again
+
+    def _dead_letter_rows(
+        self, stage: CalledService, table_id: bytes, failure: record_pb2.Failure, attempt: int
+    ) -> None:
+        known = self._bad_rows.setdefault((stage, table_id), set())
+        for one in failure.rows:
+            if one.row not in known:
+                known.add(one.row)
+                payload = record_pb2.Record.FromString(one.record).payload
+                letter = DeadLetter(stage.name, payload, one.reason, one.detail, attempt)
+                self._result.dead_letters.append(letter)
 
     async def _call(self, stage: CalledService, frame: Frame, attempt: int) -> bytes:
         message = self._scenario.call(stage.name, attempt)
@@ -205,13 +250,17 @@ class Stages:
         known = [time for time in times if time is not None]
         return min(known) if len(known) == len(times) else None
 
-    def _written(self, frame: Frame) -> None:
-        for payload in _payloads(frame):
+    def _written(self, frame: Frame, sink: CalledService | None) -> None:
+        for record, dead in zip(records_of(frame), self._dead_rows(sink, frame), strict=True):
+            if record.HasField("table"):
+                self._under_way.written += rows_of(record.payload, dead)
+                continue
             try:
-                self._under_way.written.append(decode_json(payload))
+                self._under_way.written.append(decode_json(record.payload))
             except CodecError:
-                self._under_way.written.append(payload)
+                self._under_way.written.append(record.payload)
 
 
-def _payloads(frame: Frame) -> list[bytes]:
-    return [record.payload for record in closed_pb2.RecordRun.FromString(frame.body).records]
+def _ids(frame: Frame) -> list[bytes]:
+    lineage = frame.lineage()
+    return [lineage[at : at + LINEAGE_BYTES] for at in range(0, len(lineage), LINEAGE_BYTES)]

@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from itertools import accumulate
 from typing import NamedTuple
 
+from conveyor_sdk.carrier.table_rows import extend_outputs
 from conveyor_sdk.destinations.deduplication.written_runs import REACH, Run, neighbourhoods
 from conveyor_sdk.wire import closed_pb2
 
@@ -97,7 +98,7 @@ def merged_answer(answers: Sequence[bytes]) -> bytes:
     """Merge several single-record responses into one that has all their outputs."""
     whole = closed_pb2.ClosedTransformResponse()
     for answer in map(closed_pb2.ClosedTransformResponse.FromString, answers):
-        whole.records.extend(answer.records)
+        extend_outputs(whole, answer)
         whole.parents.extend(answer.parents)
         whole.routes.extend(answer.routes or [""] * len(answer.records))
     if not any(whole.routes):

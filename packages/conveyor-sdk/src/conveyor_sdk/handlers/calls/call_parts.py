@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from conveyor_sdk.carrier import LINEAGE_BYTES
+from conveyor_sdk.carrier.table_rows import extend_outputs
 from conveyor_sdk.handlers.calls.call_time import CallTime
 from conveyor_sdk.handlers.calls.called_service import CalledService
 from conveyor_sdk.handlers.calls.failures import ANSWER_BYTES_MAX, answer_full, failure, failures
@@ -127,6 +128,8 @@ def single_answers(request: Any, data: bytes) -> list[Any]:
             singles[parent].parents.append(0)
             if answer.routes:
                 singles[parent].routes.append(answer.routes[number])
+            if answer.rows:
+                singles[parent].rows.append(answer.rows[number])
     for one in answer.failures:
         place, one.index = one.index, 0
         singles[place].failures.append(one)
@@ -164,7 +167,7 @@ def _joined_outputs(
             full = answer_full()
             whole.failures.extend([failure(place, full, 0) for place in part.places])
             continue
-        whole.records.extend(answer.records)
+        extend_outputs(whole, answer)
         whole.parents.extend([part.places[parent] for parent in answer.parents])
         routed = routed or bool(answer.routes)
         routes += answer.routes or [""] * len(answer.parents)

@@ -72,6 +72,14 @@ class InputError(Reject):
     """The payload does not have the handler's type, so a retry cannot succeed."""
 
 
+class Reported(Outcome):
+    """A failure that is already in its wire form, except for its index."""
+
+    def __init__(self, message: record_pb2.Failure) -> None:
+        super().__init__(message.reason)
+        self.message = message
+
+
 def unreadable(error: CodecError) -> InputError:
     """Return the outcome of a record that could not be decoded."""
     return InputError(str(error))
@@ -141,6 +149,9 @@ def failure(
         detail_chars: The maximum length of the stack trace, whose end is kept.
         alone: Whether this is the only record that failed with this exception.
     """
+    if isinstance(error, Reported):
+        error.message.index = index
+        return error.message
     kind, reason, after = kind_of(error)
     if alone and isinstance(meant(error), CodecError):
         kind = record_pb2.FAILURE_KIND_REJECT

@@ -57,7 +57,7 @@ class _Failed(Exception):  # noqa: N818 - internal signal
     """A record has failed. Raised to roll back the savepoint."""
 
 
-class _Handled(NamedTuple):
+class Handled(NamedTuple):
     """The handler's results for some records.
 
     Attributes:
@@ -128,7 +128,7 @@ class DatabaseTransform(DatabaseService, Transform):
         if self._at_end is not None:
             raise self.refused("it already has an at_end function")
         try:
-            self._at_end = EndHandler(function, self.offered)
+            self._at_end = EndHandler(self._emitting(function), self.offered)
         except ValueError as error:
             raise self.refused(str(error)) from error
         return function
@@ -147,10 +147,13 @@ class DatabaseTransform(DatabaseService, Transform):
         if self._at_tick is not None:
             raise self.refused("it already has an at_tick function")
         try:
-            self._at_tick = StateFunction(function, self.offered, "at_tick")
+            self._at_tick = StateFunction(self._emitting(function), self.offered, "at_tick")
         except ValueError as error:
             raise self.refused(str(error)) from error
         return function
+
+    def _emitting(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        return function if self.tables is None else self.tables.applied_to(function)
 
     def abandon(self) -> None:
         """Forget what earlier calls have cached; see `Database.abandon`."""
@@ -291,7 +294,7 @@ class DatabaseTransform(DatabaseService, Transform):
         request: TransformRequest,
         traceparent: str,
         time: CallTime,
-    ) -> _Handled:
+    ) -> Handled:
         """Handle the records together, or one by one if any of them fails."""
         given = calls.given(self.given)
         state, count = given.get("state"), len(request.payloads)
@@ -313,19 +316,19 @@ class DatabaseTransform(DatabaseService, Transform):
                 calls.states.append(state)
             answers = outputs.of_each(count)
             for place, not_begun in errors.items():
-                answers[place] = _failure(not_begun)
-            return _Handled(answers, list(errors), outputs.encoded(errors))
+                answers[place] = failed_response(not_begun)
+            return Handled(answers, list(errors), outputs.encoded(errors))
         if isinstance(failed, ServerTrouble):
             is_slow = failed.is_statement_timeout
             if is_slow and count > 1 and not time.over:
                 return await self._one_by_one(calls, request, traceparent, time, is_slow=True)
             outcomes = halved(count, failed, time) if is_slow else [failed] * count
-            return _Handled([_failure(one) for one in outcomes], range(count))
+            return Handled([failed_response(one) for one in outcomes], range(count))
         if count > 1:
             return await self._one_by_one(calls, request, traceparent, time)
         if isinstance(state, State) and state.emissions.is_involved:
             return await self._isolated(calls, request, traceparent)
-        return _Handled([_failure(errors.get(0, failed))], [0])
+        return Handled([failed_response(errors.get(0, failed))], [0])
 
     async def _one_by_one(
         self,
@@ -335,22 +338,22 @@ class DatabaseTransform(DatabaseService, Transform):
         time: CallTime,
         *,
         is_slow: bool = False,
-    ) -> _Handled:
+    ) -> Handled:
         """Handle each record separately. If they may be slow, stop at the call's deadline."""
         answers: list[bytes] = []
         undone: list[int] = []
         for place in range(len(request.payloads)):
             if is_slow and time.over:
-                one = _Handled([_failure(time.given_back())], [0])
+                one = Handled([failed_response(time.given_back())], [0])
             else:
                 one = await self._handled(calls, request.select([place]), traceparent, time)
             answers += one.answers
             undone += [place] * len(one.undone)
-        return _Handled(answers, undone)
+        return Handled(answers, undone)
 
     async def _isolated(
         self, calls: StateCalls, request: TransformRequest, traceparent: str
-    ) -> _Handled:
+    ) -> Handled:
         """Retry a record whose failure may have been caused by a window that it closed."""
 
         async def handle(given: Mapping[str, object]) -> Outputs:
@@ -361,7 +364,7 @@ class DatabaseTransform(DatabaseService, Transform):
 
         attempt = await calls.run(request, self.given, handle)
         answer = _response(attempt).SerializeToString()
-        return _Handled([answer], [] if attempt.error is None else [0])
+        return Handled([answer], [] if attempt.error is None else [0])
 
 
 def _joined(request: TransformRequest, answers: Sequence[bytes]) -> bytes:
@@ -369,7 +372,7 @@ def _joined(request: TransformRequest, answers: Sequence[bytes]) -> bytes:
     return joined(request, [Part([place], None) for place in range(len(answers))], answers)
 
 
-def _amended(request: TransformRequest, handled: _Handled, amended: Mapping[int, bytes]) -> bytes:
+def _amended(request: TransformRequest, handled: Handled, amended: Mapping[int, bytes]) -> bytes:
     """Return the response to a call that was handled whole, with any adopted outputs."""
     if not amended:
         return handled.whole
@@ -410,7 +413,7 @@ def _response(attempt: Attempt) -> closed_pb2.ClosedTransformResponse:
     return answer
 
 
-def _failure(error: BaseException) -> bytes:
+def failed_response(error: BaseException) -> bytes:
     """Serialize the response for one failed record."""
     failed = closed_pb2.ClosedTransformResponse(failures=failures({0: error}))
     return failed.SerializeToString()

@@ -1,0 +1,1 @@
+"""Transforms and sinks whose handlers take tables."""
