@@ -56,6 +56,18 @@ def fields_of(message: B) -> Iterator[Field[B]]:
         start = end
 
 
+def packed_varints(data: bytes | memoryview) -> Iterator[int]:
+    """Yield the integers of a packed field.
+
+    Raises:
+        ValueError: The last integer is truncated.
+    """
+    at = 0
+    while at < len(data):
+        value, at = _varint(data, at)
+        yield value
+
+
 def _varint(data: bytes | memoryview, at: int) -> tuple[int, int]:
     """Decode the varint at an offset, and return it with the offset that follows it."""
     value = 0

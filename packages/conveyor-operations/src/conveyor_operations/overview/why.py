@@ -43,6 +43,8 @@ ALL_RECORDS_MIN = 5
 """The minimum sample for the claim that every record is dead-lettered or filtered."""
 WAITS_FOR_SECRET = ("waits for ${env:", "waits for ${file:")
 """The prefixes of the error with which a sidecar reports a missing secret."""
+WAITS_FOR_TABLES = "waits for a service that accepts tables"
+"""The error with which a sidecar reports that it holds tables which its service cannot read."""
 LEAVES_OUT = " leaves out "
 """The phrase with which routers report instances excluded for having a different database."""
 
@@ -339,8 +341,8 @@ def _findings(status: PipelineStatusResponse) -> Iterator[Cause]:
 
 def _own(stage: StageStatus, graph: _Graph) -> list[Cause]:
     """Return the problems of the stage itself, the worst first."""
-    if (secret := _secret(stage)) is not None:
-        return [secret]
+    if (unmet := _secret(stage) or _tables(stage)) is not None:
+        return [unmet]
     stuck = _stuck(stage, graph)
     symptoms = [stuck] if stuck is not None else [_retries(stage), _slow_call(stage)]
     found = [_disconnected(stage), _unread(stage), _letters(stage), *symptoms]
@@ -420,6 +422,23 @@ def _secret(stage: StageStatus) -> Cause | None:
         f"stage {stage.stage} waits for {secret}, which the sidecar of service "
         f"{stage.service_name} does not have",
         ("the sidecar's log says where it looked for the secret", *_held(stage)),
+        blocks=True,
+    )
+
+
+def _tables(stage: StageStatus) -> Cause | None:
+    """Detect tables that were in flight when the service was replaced by one that takes records."""
+    if stage.total.last_error != WAITS_FOR_TABLES:
+        return None
+    return Cause(
+        stage.stage,
+        f"stage {stage.stage} has received tables, which service {stage.service_name} does not "
+        "accept",
+        (
+            "run a version of the service that accepts tables; to replace it with one that takes "
+            "single records, first drain the pipeline with `conveyor pause`",
+            *_held(stage),
+        ),
         blocks=True,
     )
 

@@ -150,7 +150,7 @@ class Engine:
             promised_records=budget.promised_records,
             promised_bytes=budget.promised_bytes,
             calls=sum([runner.calls.open for runner in self._runners.values()]),
-            waiting_records=sum([runner.calls.records for runner in self._runners.values()]),
+            waiting_records=sum([runner.calls.rows for runner in self._runners.values()]),
             uncommitted=sum([part.uncommitted for part in self._parts()]),
             dead_letters_pending=len(self._letters),
             lanes=self._links.statistics(),

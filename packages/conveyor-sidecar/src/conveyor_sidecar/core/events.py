@@ -23,13 +23,14 @@ class FailureKind(Enum):
     """How one record failed. `POISON` and `OVERSIZE` come from the sidecar, not the service.
 
     `NOT_BEGUN` is not a failure: the service returned the record unprocessed to meet the call's
-    deadline.
+    deadline. `ROWS` means that only some rows of a table failed.
     """
 
     RETRY = "retry"
     REJECT = "reject"
     BUSY = "busy"
     NOT_BEGUN = "not-begun"
+    ROWS = "rows"
     POISON = "poison"
     OVERSIZE = "oversize"
 
@@ -57,6 +58,23 @@ class CallFailureKind(Enum):
 
 
 @dataclass(slots=True)
+class BadRow:
+    """A row of a table that the service did not accept.
+
+    Attributes:
+        row: Its index in the table's payload.
+        record: The row as a serialized record.
+        reason: See `Failure`.
+        detail: See `Failure`.
+    """
+
+    row: int
+    record: bytes
+    reason: str
+    detail: str = ""
+
+
+@dataclass(slots=True)
 class Failure:
     """One record of a call that the service did not accept.
 
@@ -67,6 +85,8 @@ class Failure:
         detail: A stack trace or similar, truncated by the shell.
         retry_after_ms: The retry delay that the service requested, or 0.
         shared: Whether it failed together with other records, any of which may be the cause.
+        rows: With `ROWS`, the rows that failed.
+        row: For the dead letter of such a row, its index in its table.
     """
 
     index: int
@@ -75,6 +95,8 @@ class Failure:
     detail: str = ""
     retry_after_ms: int = 0
     shared: bool = False
+    rows: Sequence[BadRow] = ()
+    row: int | None = None
 
 
 @dataclass(slots=True)
@@ -145,6 +167,7 @@ class ServiceUp:
         process: Any name that identifies its process; empty if it has a process to itself.
         transactional: Whether it keeps deduplication records and needs to know when to delete them.
         commit_marks: Whether it learns that from commit marks.
+        accepts_tables: Whether it accepts tables.
         concurrency_max: The maximum number of concurrent calls.
         batch_records_max: The maximum records per call, or 0 for no limit of its own.
         batch_bytes_max: The maximum bytes per call, or 0 for no limit of its own.
@@ -157,6 +180,7 @@ class ServiceUp:
     process: str = ""
     transactional: bool = False
     commit_marks: bool = False
+    accepts_tables: bool = False
 
 
 @dataclass(slots=True)

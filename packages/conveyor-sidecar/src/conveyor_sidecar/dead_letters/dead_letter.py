@@ -40,6 +40,9 @@ class DeadLetter:
     `at_ms` is the wall time in Unix milliseconds. `incarnation` is the pipeline's incarnation if
     the record may be redriven under its original ID. Dead letters from release 0.2.0 and earlier
     have none, because transactional services have marked their IDs as written.
+
+    `rows` is the number of rows that the dead letter counts as, which is above 1 only for a table.
+    `row` is set for a row that was separated from a table, and is its index there.
     """
 
     pipeline: str
@@ -62,6 +65,8 @@ class DeadLetter:
     traceparent: str = ""
     record: bytes = field(default=b"", repr=False)
     incarnation: int | None = None
+    rows: int = 1
+    row: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +84,10 @@ def encode_entry(letter: DeadLetter) -> bytes:
     record: bytes = header.pop("record")
     header["reason"] = letter.reason[:_REASON_CHARACTERS_MAX]
     header["detail"] = letter.detail[:_DETAIL_CHARACTERS_MAX]
+    if letter.rows == 1:
+        del header["rows"]
+    if letter.row is None:
+        del header["row"]
     text = json.dumps(header, separators=(",", ":"), ensure_ascii=False).encode()
     body = len(text).to_bytes(4, "little") + text + record
     return _PREFIX.pack(len(body), zlib.crc32(body)) + body

@@ -23,6 +23,7 @@ from typing import IO
 
 from conveyor_sidecar.dead_letters.dead_letter import count_entries, segment_name, segments
 from conveyor_sidecar.dead_letters.marks import Marks
+from conveyor_sidecar.dead_letters.table_letters import RowLetters, TableSizes
 from conveyor_sidecar.identity import sync_directory
 
 KEEP_MS = 7 * 24 * 3600 * 1000
@@ -36,6 +37,8 @@ class DeadLetterLog:
     Attributes:
         next_number: The number of the next dead letter.
         marks: Which dead letters were removed or redriven.
+        tables: The numbers of rows of the dead letters that are tables.
+        row_letters: The recent dead letters that are rows of tables.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -55,13 +58,23 @@ class DeadLetterLog:
                 os.truncate(last, good)
                 self._sizes[last] = good
         self.marks = Marks(directory / "marks", self._first)
+        self.tables = TableSizes(directory / "rows", range(self._first, self.next_number))
+        self.row_letters = RowLetters()
         self._keep = directory / "keep"
         self._keep_ms = _number(self._keep)
 
     @property
     def letters_kept(self) -> int:
-        """The number of stored dead letters, computed without reading the segments."""
-        return self.next_number - self._first - len(self.marks.gone)
+        """The number of stored dead letters, computed without reading the segments.
+
+        A table counts as its rows.
+        """
+        letters = self.next_number - self._first - len(self.marks.gone)
+        return letters + self.tables.further_rows(self.has)
+
+    def has(self, number: int) -> bool:
+        """Return whether a dead letter is still stored."""
+        return self._first <= number < self.next_number and number not in self.marks.gone
 
     @property
     def bytes_kept(self) -> int:
@@ -151,6 +164,7 @@ class DeadLetterLog:
             del self._sizes[path]
         sync_directory(self._directory)
         self.marks.forget(self._first)
+        self.tables.forget(self._first)
 
     def _remember(self, keep_ms: int) -> None:
         fresh = self._keep.with_suffix(".new")

@@ -22,6 +22,7 @@ from conveyor_sdk.carrier.lineage import Origin
 from conveyor_sidecar.core.effects import Redelivered
 from conveyor_sidecar.core.events import Event, Redeliver
 from conveyor_sidecar.core.redrive_ids import wrapped
+from conveyor_sidecar.core.stage.bad_rows import table_rows
 from conveyor_sidecar.routing.routing_table import RoutingTable
 
 ORIGIN_STAGE = "dead-letters"
@@ -117,6 +118,8 @@ class RedeliveryRequests:
         )
         if path:
             frame = replace(frame, paths_column=write_u64([path]))
+        if (table := table_rows(request.record)).total:
+            frame = replace(frame, rows_column=write_u32([max(1, table.remaining)]))
         return Redeliver(number, pipeline, request.stage, frame, ended_below)
 
 

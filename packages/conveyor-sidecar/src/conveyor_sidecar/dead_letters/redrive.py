@@ -74,7 +74,7 @@ class Redrive:
         self._sidecar_id = sidecar_id
         self._stopping = False
         self._unanswered = False
-        self._ended: list[int] = []
+        self._ended: list[KeptLetter] = []
         self._places = asyncio.Semaphore(UNDER_WAY_MAX)
         self._next_s = 0.0
 
@@ -106,8 +106,8 @@ class Redrive:
         pipeline, replay = self._selection.pipeline, self._request.replay
         fit = self._fit(page)
         if self._request.dry_run:
-            self.progress.sent += len(fit)
-            self.progress.repeated += sum(bool(kept.replay) for kept in fit)
+            self.progress.sent += _rows(fit)
+            self.progress.repeated += _rows([kept for kept in fit if kept.replay])
             return
         if not fit:
             return
@@ -129,17 +129,17 @@ class Redrive:
             await self._keep_rate()
             if self._stopping or self._unanswered:
                 return
-            self.progress.sent += 1
-            self.progress.repeated += bool(kept.replay)
+            self.progress.sent += kept.letter.rows
+            self.progress.repeated += kept.letter.rows if kept.replay else 0
             group.create_task(self._see_through(kept, below[kept.replay or replay]))
 
     def _fit(self, page: list[KeptLetter]) -> list[KeptLetter]:
         """Return the dead letters that can be sent, and count the others."""
         whole = [kept for kept in page if kept.letter.record and kept.letter.kind not in _UNFIT]
-        self.progress.unfit += len(page) - len(whole)
+        self.progress.unfit += _rows(page) - _rows(whole)
         stages = self._request.stages
         fit = [kept for kept in whole if not stages or self._stage(kept) in stages]
-        self.progress.stray += len(whole) - len(fit)
+        self.progress.stray += _rows(whole) - _rows(fit)
         return fit
 
     def _stage(self, kept: KeptLetter) -> str:
@@ -153,18 +153,18 @@ class Redrive:
             for _ in range(_places(kept)):
                 self._places.release()
         if reason:
-            self.progress.failed += 1
+            self.progress.failed += kept.letter.rows
             self.progress.reason = reason[:1_024]
             return
-        self._ended.append(kept.number)
+        self._ended.append(kept)
         if len(self._ended) >= UNDER_WAY_MAX:
             await self._remove_ended()
 
     async def _remove_ended(self) -> None:
         ended, self._ended = self._ended, []
         if ended:
-            await self._store.remove(self._selection.pipeline, ended)
-            self.progress.ended += len(ended)
+            await self._store.remove(self._selection.pipeline, [kept.number for kept in ended])
+            self.progress.ended += _rows(ended)
 
     async def _keep_rate(self) -> None:
         if self._request.rate > 0:
@@ -239,6 +239,10 @@ def _original_id(letter: DeadLetter) -> wire.OriginalId | None:
         offset=letter.ordinal,
         path=letter.path,
     )
+
+
+def _rows(letters: Iterable[KeptLetter]) -> int:
+    return sum([kept.letter.rows for kept in letters])
 
 
 def _places(kept: KeptLetter) -> int:

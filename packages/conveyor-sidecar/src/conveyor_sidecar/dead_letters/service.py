@@ -107,8 +107,8 @@ class DeadLettersServicer(_Servicer):
         with _from_disk():
             async for page, _ in selection.of(self._store):
                 numbers += [kept.number for kept in page]
+                response.dropped += sum([kept.letter.rows for kept in page])
             await self._store.remove(selection.pipeline, numbers)
-        response.dropped = len(numbers)
         return response
 
     async def Redrive(  # noqa: N802
@@ -175,8 +175,8 @@ def _count(groups: dict[str, wire.LetterGroup], kept: KeptLetter) -> None:
         group = groups[name] = wire.LetterGroup(
             group=name, stage=letter.stage, kind=letter.kind, first_at=_timestamp(letter.at_ms)
         )
-    group.letters += 1
-    group.sent += bool(kept.replay)
+    group.letters += letter.rows
+    group.sent += letter.rows if kept.replay else 0
     group.reason = letter.reason
     group.last_number = kept.number
     group.last_at.CopyFrom(_timestamp(letter.at_ms))

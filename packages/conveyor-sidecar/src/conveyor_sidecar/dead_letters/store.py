@@ -249,7 +249,6 @@ class DeadLetterStore:
         letters: Sequence[DeadLetter],
         limits: DeadLetterLimits | None,
     ) -> None:
-        blob = b"".join(encode_entry(letter) for letter in letters)
         bytes_max = (limits or DeadLetterLimits()).bytes_max
         try:
             log = self._logs.get(pipeline)
@@ -257,6 +256,10 @@ class DeadLetterStore:
                 log = self._logs[pipeline] = DeadLetterLog(self._directory / folder_name(pipeline))
             if limits is not None:
                 log.keep_for(limits.keep_ms)
+            letters = log.row_letters.without_stored(letters, log.segments, log.has)
+            if not letters:
+                return
+            blob = b"".join(encode_entry(letter) for letter in letters)
             if log.bytes_kept + len(blob) > bytes_max:
                 raise DeadLettersFullError(
                     f"dead letters of pipeline {pipeline} have reached their limit of {bytes_max} "
@@ -264,12 +267,15 @@ class DeadLetterStore:
                     "`conveyor dlq drop`, or raise deadLetters.bytes"
                 )
             log.append(blob, len(letters), self._clock.now_ms)
+            numbered = list(enumerate(letters, log.next_number - len(letters)))
+            log.tables.add(numbered)
+            log.row_letters.add(numbered)
         except OSError as error:
             raise DeadLetterError(
                 f"dead letters of pipeline {pipeline} cannot be stored in {self._directory}: "
                 f"{error.strerror or error}"
             ) from error
-        self.stored_total += len(letters)
+        self.stored_total += sum([letter.rows for letter in letters])
 
 
 def folder_name(pipeline: str) -> str:

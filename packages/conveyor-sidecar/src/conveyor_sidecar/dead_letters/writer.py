@@ -91,7 +91,7 @@ class _Report:
     def add(self, pipeline: str, stage: str, letters: Sequence[DeadLetter]) -> None:
         """Count a stage's dead letters, and log them unless the stage was just logged."""
         place = (pipeline, stage)
-        count = self._unsaid.pop(place, 0) + len(letters)
+        count = self._unsaid.pop(place, 0) + sum([letter.rows for letter in letters])
         now_s = time.monotonic()
         if now_s - self._said_s.get(place, -REPORT_INTERVAL_S) < REPORT_INTERVAL_S:
             self._unsaid[place] = count
@@ -157,6 +157,8 @@ def letters_of(
                 traceparent=frame.traceparent,
                 record=bytes(records[place]) if known and not tombstone else b"",
                 incarnation=incarnation if origin and not origin.replay_id else None,
+                rows=frame.rows_at([place]) if known else 1,
+                row=failure.row if failure else None,
             )
         )
     return letters

@@ -58,7 +58,7 @@ class Account(NamedTuple):
 
     Attributes:
         sequence: The last frame counted, or 0 for none.
-        records: The number of records in those frames.
+        records: The number of records in those frames, where a table counts as its rows.
         digest: The digest of their record IDs, in order.
     """
 
@@ -74,7 +74,7 @@ class Account(NamedTuple):
         digest = crc32(frame.origin_indexes_column, digest)
         for origin in frame.origins:
             digest = crc32(origin.encode(), digest)
-        return Account(self.sequence + 1, self.records + frame.count, digest)
+        return Account(self.sequence + 1, self.records + frame.rows, digest)
 
 
 NOTHING = Account()
@@ -167,9 +167,9 @@ class ProducerAccount:
 
     def enter(self, frame: Frame, now_ms: int) -> None:
         """Record a frame under the next sequence."""
-        self.edge.sent += frame.count
+        self.edge.sent += frame.rows
         if self._local:
-            self.edge.confirmed += frame.count
+            self.edge.confirmed += frame.rows
             return
         self.last = self.last.after(frame)
         self._entries[self.last.sequence] = (self.last, now_ms)
@@ -237,12 +237,12 @@ class ProducerAccount:
     def done(self, frame: Frame) -> None:
         """Note that the consumer has acknowledged a frame."""
         if frame.sequence > self._agreed.sequence and not self._local:
-            self._unproven += frame.count
+            self._unproven += frame.rows
 
     def give_up(self, frame: Frame) -> None:
         """Note that the producer has completed a frame, which may never be confirmed."""
         if frame.sequence > self._agreed.sequence and not self._local:
-            self._given_up[frame.sequence] = frame.count
+            self._given_up[frame.sequence] = frame.rows
 
     def settle(self) -> None:
         """Close the account for the unconfirmed frames, which this lane will never confirm."""

@@ -1,4 +1,7 @@
-"""The engine's statistics. Every way into and out of a stage has a counter (R10)."""
+"""The engine's statistics. Every way into and out of a stage has a counter (R10).
+
+A table counts as its rows, except in the figures that describe credit and memory limits.
+"""
 
 from __future__ import annotations
 

@@ -45,7 +45,8 @@ class EdgeQueue:
     def count_into(self, backlog: Backlog) -> None:
         """Add the queued records to a backlog."""
         if self.tracked_frames:
-            backlog.add(self.records, self.tracked_frames[0].since_ms)
+            rows = sum([tracked.frame.rows for tracked in self.tracked_frames])
+            backlog.add(rows, self.tracked_frames[0].since_ms)
 
     def cut_first(self, records: int) -> None:
         """Split the first frame after `records` records, keeping the rest next in line."""

@@ -286,11 +286,8 @@ class EdgeSender:
             self._overflow.count_into(backlog)
         for lane in self.lanes.values():
             if lane.retained:
-                settled = sum(
-                    [last - first + 1 for part in lane.elsewhere.values() for first, last in part]
-                )
                 oldest = next(iter(lane.retained.values())).since_ms
-                backlog.add(lane.outstanding_records - settled, oldest)
+                backlog.add(lane.open_rows, oldest)
 
     def account_waiting(self) -> None:
         """Add the time spent waiting for credit to the stage's counter."""

@@ -54,7 +54,8 @@ def overtakers(frame: Frame, failures: Sequence[Failure], last_attempt: bool) ->
     """Return the indexes of records that follow a failed record of the same turn.
 
     The failed record will be redelivered, so these are redelivered after it. Otherwise the older
-    record would overwrite the effect of a newer one.
+    record would overwrite the effect of a newer one. A table with bad rows is redelivered too, and
+    waits for any earlier dead letter of its turn.
 
     Args:
         frame: The records of the call.
@@ -65,12 +66,16 @@ def overtakers(frame: Frame, failures: Sequence[Failure], last_attempt: bool) ->
     if turns is None or not failures:
         return set()
     first: dict[int, int] = {}
-    for failure in failures:
+    failed: set[int] = set()
+    for failure in sorted(failures, key=lambda failure: failure.index):
+        turn = turns[failure.index]
+        if failure.kind is FailureKind.ROWS:
+            first.setdefault(turn, failure.index - (turn in failed))
+        failed.add(turn)
         again = failure.kind in (FailureKind.BUSY, FailureKind.NOT_BEGUN) or (
             failure.kind is FailureKind.RETRY and (failure.shared or not last_attempt)
         )
         if again:
-            turn = turns[failure.index]
             first[turn] = min(first.get(turn, failure.index), failure.index)
     return {place for place, turn in enumerate(turns) if place > first.get(turn, place)}
 

@@ -185,12 +185,12 @@ class OutEdges:
             order = self._senders[number].edge.order
             if part.key_hashes_column or order is not Order.NONE:
                 part = in_order(part, order)
-            self._counters.emitted += part.count
+            self._counters.emitted += part.rows
             self._senders[number].add(tracked.fork(part))
             if reached is not None:
                 reached = None if places is None else reached.union(places)
         if reached is not None:
-            self._counters.unrouted += frame.count - len(reached)
+            self._counters.unrouted += frame.rows - frame.rows_at(reached)
 
     def _refuse_large(self, tracked: TrackedFrame, frame: Frame, limit: int) -> None:
         failures = tuple(

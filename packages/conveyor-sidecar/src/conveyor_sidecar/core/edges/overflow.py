@@ -36,16 +36,18 @@ class _Spilled:
     Attributes:
         tracked: Its records; the frame is empty while they are only on disk.
         records: The number of records.
+        rows: The number of their rows.
         size: The size of their bodies.
         here: Whether the frame is in memory.
         asked: Whether a read has been requested.
     """
 
-    __slots__ = ("asked", "here", "records", "size", "tracked")
+    __slots__ = ("asked", "here", "records", "rows", "size", "tracked")
 
     def __init__(self, tracked: TrackedFrame) -> None:
         self.tracked = tracked
         self.records = tracked.frame.count
+        self.rows = tracked.frame.rows
         self.size = len(tracked.frame.body)
         self.here = True
         self.asked = False
@@ -97,7 +99,7 @@ class Overflow:
         self._new.count_into(backlog)
         if self._spilled:
             oldest = next(iter(self._spilled.values())).tracked.since_ms
-            backlog.add(sum([one.records for one in self._spilled.values()]), oldest)
+            backlog.add(sum([one.rows for one in self._spilled.values()]), oldest)
 
     def add(self, tracked: TrackedFrame) -> None:
         """Add records at the end."""
@@ -163,7 +165,7 @@ class Overflow:
         self._context.spills_refused.pop(self._place, None)
         spilled = self._spilled[number]
         self._context.budget.bytes -= spilled.size
-        self._context.counters(self._producer).spilled += spilled.records
+        self._context.counters(self._producer).spilled += spilled.rows
         spilled.tracked.frame = _NOTHING
         spilled.here = False
         self._context.touch(self._owner)

@@ -80,7 +80,7 @@ class SlowConsumerPolicy:
             return
         count = tracked.frame.count
         if self._edge.slow is Slow.DROP:
-            self._context.counters(self._owner.key).dropped += count
+            self._context.counters(self._owner.key).dropped += tracked.frame.rows
             tracked.report(unknown=True)
             return
         reason = f"stage {self._edge.consumer!r} did not accept the record in time"

@@ -182,14 +182,15 @@ class SeenRecords:
         ended: dict[PendingAck, None] = {}
         forgotten = False
         columns = zip(frame.origin_indexes, frame.offsets, frame.paths, strict=True)
+        rows = frame.table_rows
         for place, (index, offset, path) in islice(enumerate(columns), begin, None):
             memory = memories[index]
             if memory is None:
-                sighting.superseded += 1
+                sighting.superseded += rows[place] or 1
                 forgotten = True
                 continue
             if offset < memory.stable:
-                sighting.duplicates += 1
+                sighting.duplicates += rows[place] or 1
                 forgotten = True
                 continue
             runs = memory.paths[path]
@@ -198,7 +199,7 @@ class SeenRecords:
                 memory.added += runs.add([offset], [offset + 1], ack)
                 fresh.append(place)
                 continue
-            sighting.duplicates += 1
+            sighting.duplicates += rows[place] or 1
             if first is not ack:
                 (ended if first.ended else sighting.waits_on)[first] = None
         for first in ended:

@@ -96,8 +96,10 @@ class IncomingLanes:
     def open_records(self) -> OpenRecords:
         """The records that were received and are not yet acknowledged."""
         lanes = self._lanes.values()
+        # The records of closed lanes count as one row each.
+        closed = self.records - sum([one.records for lane in lanes for one in lane.open.values()])
         return OpenRecords(
-            self.records,
+            sum([receipt.rows for lane in lanes for receipt in lane.open.values()]) + closed,
             sum([receipt.size for lane in lanes for receipt in lane.open.values()]),
             earliest([next(iter(lane.open.values())).since_ms for lane in lanes if lane.open]),
         )

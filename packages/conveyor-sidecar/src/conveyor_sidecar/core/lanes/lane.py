@@ -277,6 +277,15 @@ class LaneProducer:
             found[sequence] = ranges_of(sorted(places.union(ended)))
         return found
 
+    @property
+    def open_rows(self) -> int:
+        """The number of rows in retained frames that would need a resend."""
+        rows = sum([tracked.frame.rows for tracked in self.retained.values()])
+        for sequence, ranges in self.elsewhere.items():
+            if (kept := self.retained.get(sequence)) is not None:
+                rows -= sum([kept.frame.rows_at(range(first, last + 1)) for first, last in ranges])
+        return rows
+
     def take_nack(self, nack: Nack) -> TrackedFrame | None:
         """Return a tracked frame for a nack's records, or None for a duplicate nack."""
         tracked = self.retained.get(nack.sequence)
@@ -351,6 +360,7 @@ class Receipt(PendingAck):
         lane: The lane that it arrived on.
         sequence: Its sequence on that lane.
         records: The number of its records.
+        rows: The number of their rows.
         size: The size of its body.
         since_ms: When it arrived.
         waiting_records: How many of its records the service has not processed yet.
@@ -363,6 +373,7 @@ class Receipt(PendingAck):
         "_source_records",
         "lane",
         "records",
+        "rows",
         "sequence",
         "since_ms",
         "size",
@@ -375,6 +386,7 @@ class Receipt(PendingAck):
         self.lane = lane
         self.sequence = frame.sequence
         self.records = frame.count
+        self.rows = frame.rows
         self.size = len(frame.body)
         self.since_ms = 0
         self.waiting_records = self.records

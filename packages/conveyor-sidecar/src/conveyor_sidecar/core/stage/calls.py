@@ -14,6 +14,8 @@ cancelling it would repeat whatever the service has already processed.
 Records that a service held when it crashed are retried in isolation until it is known whether one
 of them was the cause (`service_process`). That record never reaches a service of this stage again
 (`quarantine`).
+
+A table with bad rows is redelivered without them once they are stored (`bad_rows`).
 """
 
 from __future__ import annotations
@@ -36,6 +38,7 @@ from conveyor_sidecar.core.lanes.ack_tracking import (
     split_tracked,
 )
 from conveyor_sidecar.core.lanes.partial_acks import apart
+from conveyor_sidecar.core.stage.bad_rows import has_skipped_rows, without_rows
 from conveyor_sidecar.core.stage.call_pace import CallPace, late_reason
 from conveyor_sidecar.core.stage.call_size import CallSize
 from conveyor_sidecar.core.stage.dead_letters import DeadLetterOwner, PendingDeadLetters
@@ -96,6 +99,10 @@ class Calls:
         context: The engine's context.
         letters: Receives the records that are dead-lettered.
         owner: The instance.
+
+    Attributes:
+        records: The number of records that are queued or in a call.
+        rows: The number of their rows.
     """
 
     def __init__(
@@ -107,6 +114,8 @@ class Calls:
         self._turns = KeyOrderQueue(lambda: context.touch(owner), self._discard)
         self._again: deque[TrackedFrame] = deque()
         self._delayed: dict[Timer, TrackedFrame] = {}
+        self._storing: dict[TrackedFrame, None] = {}
+        """The tables that wait for the dead letters of their bad rows."""
         self._open: dict[int, OpenCall] = {}
         self._process: Process | None = None
         self._size = CallSize()
@@ -116,7 +125,7 @@ class Calls:
         self._began_ms = 0
         self._stalled_ms: int | None = None
         self._linger: Timer | None = None
-        self.records = 0
+        self.records = self.rows = 0
 
     @property
     def open(self) -> int:
@@ -135,13 +144,18 @@ class Calls:
 
     @property
     def put_off(self) -> int:
-        """The number of records waiting for a retry."""
-        return sum([tracked.frame.count for tracked in self._delayed.values()])
+        """The number of rows waiting for a retry."""
+        return sum([tracked.frame.rows for tracked in self._delayed.values()])
 
     @property
     def empty(self) -> bool:
         """Whether no records are queued or in a call."""
-        return not (self._turns.tracked_frames or self._again or self._delayed or self._open)
+        waiting = self._turns.tracked_frames or self._again or self._delayed or self._storing
+        return not (waiting or self._open)
+
+    def holds_tables_for(self, service: ServiceUp) -> bool:
+        """Return whether the next call has tables, which this service does not accept."""
+        return not service.accepts_tables and any(one.frame.rows_column for one in self._again)
 
     @property
     def within_reach(self) -> int:
@@ -153,7 +167,7 @@ class Calls:
         """Queue records for their first delivery."""
         if not self.records:
             self._stalled_ms = None
-        self._count(tracked.frame.count, len(tracked.frame.body))
+        self._count(tracked.frame, 1)
         for part in set_apart(
             tracked, self._context.suspects.among(self._owner.key, tracked.frame)
         ):
@@ -190,6 +204,10 @@ class Calls:
                 tracked = self._fresh(min(records_max, self._share(service)), bytes_max)
             if tracked is None:
                 break
+            if tracked.frame.rows_column and not service.accepts_tables:
+                self._again.appendleft(tracked)
+                process.stand_back(self._owner)
+                return
             # A suspect that was queued; it needs an isolated call.
             if tracked.suspicion is not None and not suspicious:
                 self._again.append(tracked)
@@ -215,6 +233,7 @@ class Calls:
         context = self._context
         if (
             self.waits
+            or (frame.rows_column and not service.accepts_tables)
             or len(self._open) >= min(_ENOUGH_CALLS, max(1, service.concurrency_max))
             or not context.process(service.process or service.service_id).free_for_all
             or context.saves_turns(self.records + 1)
@@ -299,7 +318,7 @@ class Calls:
 
     def worked_off(self, tracked: TrackedFrame) -> None:
         """Release records that need no further delivery to this service."""
-        self._count(-tracked.frame.count, -len(tracked.frame.body))
+        self._count(tracked.frame, -1)
         tracked.release()
 
     def failed(
@@ -343,7 +362,7 @@ class Calls:
         See `_delay` for `failed`. `alone` means that the call had one record.
         """
         frame, policy = tracked.frame, self._owner.stage.retry
-        self._context.counters(self._owner.key).retried += frame.count
+        self._context.counters(self._owner.key).retried += frame.rows
         parts = parts_after_failure(frame.count, tries, policy.attempts)
         size = -(-frame.count // parts)
         attempt = min(tracked.attempt + 1, policy.attempts)
@@ -359,7 +378,7 @@ class Calls:
 
     def failed_records(self, tracked: TrackedFrame, failures: Sequence[Failure]) -> None:
         """Handle the per-record failures of a response. The caller then releases `tracked`."""
-        if any(failure.kind is FailureKind.REJECT for failure in failures):
+        if any(failure.kind in (FailureKind.REJECT, FailureKind.ROWS) for failure in failures):
             self._stalled_ms = None  # A rejection is a final result.
         attempts = self._owner.stage.retry.attempts
         groups: dict[FailureKind, list[Failure]] = {kind: [] for kind in FailureKind}
@@ -376,9 +395,11 @@ class Calls:
             groups[kind].append(failure)
         if together:
             frame = tracked.frame.select([failure.index for failure in together])
-            self._count(frame.count, len(frame.body))
+            self._count(frame, 1)
             again = tracked.fork(frame, tracked.attempt)
             self._in_parts(again, tracked.attempt, 0, together[0].reason, alone=False)
+        for failure in groups[FailureKind.ROWS]:
+            self._skip_rows(tracked, failure)
         dead = groups[FailureKind.REJECT]
         if dead:
             frame = tracked.frame.select([failure.index for failure in dead])
@@ -391,12 +412,12 @@ class Calls:
     def deliver_next(self, tracked: TrackedFrame, places: Sequence[int], retried: int) -> None:
         """Requeue records of a completed call ahead of all later records.
 
-        `retried` of them were processed too early, after a failed record of their turn, and must
-        follow it. The service did not start the others.
+        `retried` of their rows were processed too early, after a failed record of their turn, and
+        must follow it. The service did not start the others.
         """
         self._context.counters(self._owner.key).retried += retried
         frame = tracked.frame.select(places)
-        self._count(frame.count, len(frame.body))
+        self._count(frame, 1)
         self._turns.park(tracked.fork(frame, tracked.attempt, tracked.refusals))
 
     def close(self) -> None:
@@ -408,15 +429,17 @@ class Calls:
             self._context.emit(CancelCall(call_id))
         for timer in self._delayed:
             timer.cancel()
-        self._context.counters(self._owner.key).abandoned += self.records
+        self._context.counters(self._owner.key).abandoned += self.rows
         tracked_frames = [*self._turns.tracked_frames, *self._again, *self._delayed.values()]
+        tracked_frames += self._storing
         for tracked in [*tracked_frames, *(call.tracked for call in self._open.values())]:
-            self._count(-tracked.frame.count, -len(tracked.frame.body))
+            self._count(tracked.frame, -1)
             if tracked.suspicion is not None:
                 self._context.suspects.remember(self._owner.key, tracked.frame, tracked.suspicion)
         self._turns.clear()
         self._again.clear()
         self._delayed.clear()
+        self._storing.clear()
         self._open.clear()
         if self._linger is not None:
             self._linger.cancel()
@@ -424,9 +447,10 @@ class Calls:
         if self._process is not None:
             self._process.keep_pace(self._owner.key, self._pace)
 
-    def _count(self, records: int, size: int) -> None:
-        self.records += records
-        self._context.budget.bytes += size
+    def _count(self, frame: Frame, times: int) -> None:
+        self.records += times * frame.count
+        self.rows += times * (frame.rows if frame.rows_column else frame.count)
+        self._context.budget.bytes += times * len(frame.body)
 
     def _share(self, service: ServiceUp) -> int:
         """Return one call's share of the queued records, so that all free calls get some."""
@@ -490,7 +514,7 @@ class Calls:
         """Drop a tracked frame if it is abandoned, and return whether it was dropped."""
         if not self._owner.discard(tracked):
             return False
-        self._context.counters(self._owner.key).abandoned += tracked.frame.count
+        self._context.counters(self._owner.key).abandoned += tracked.frame.rows
         self.worked_off(tracked)
         return True
 
@@ -520,7 +544,7 @@ class Calls:
         self._open[call_id] = OpenCall(tracked, deadline, context.now_ms, process)
         context.callers[call_id] = owner
         process.began(call_id, tracked.suspicion is not None)
-        context.counters(owner.key).called += tracked.frame.count
+        context.counters(owner.key).called += tracked.frame.rows
         context.call(effect)
 
     def _call_of(self, frame: Frame, attempt: int, call_id: int) -> CallService:
@@ -536,7 +560,7 @@ class Calls:
             stage.timeout_ms,
             stage.config,
             owner.watermark_us,
-            stage.timeout_ms if frame.count == 1 else OVERTIME * stage.timeout_ms,
+            stage.timeout_ms if frame.rows == 1 else OVERTIME * stage.timeout_ms,
             owner.marks.below(frame.origins),
             owner.marks.for_call(call_id, frame),
         )
@@ -545,7 +569,7 @@ class Calls:
         """Handle the engine's deadline. gRPC's may expire first, and also leads to `failed`."""
         tracked = self.take(call_id, CallFailureKind.DEADLINE)
         if tracked is not None:
-            reason = late_reason(tracked.frame.count, deadline_ms)
+            reason = late_reason(tracked.frame.rows, deadline_ms)
             self._context.emit(CancelCall(call_id, reason))
             self.failed(tracked, CallFailureKind.DEADLINE, reason, "", 0)
 
@@ -558,7 +582,7 @@ class Calls:
             self.worked_off(tracked)
             return
         self._size.refused(size)
-        self._context.counters(self._owner.key).retried += frame.count
+        self._context.counters(self._owner.key).retried += frame.rows
         halves = frame.split(-(-frame.count // 2), max(1, size // 2))
         for half in split_tracked(tracked, halves, tracked.attempt, tracked.refusals):
             self._delay(half, 0)
@@ -578,7 +602,7 @@ class Calls:
 
     def _refused(self, tracked: TrackedFrame, wish_ms: int) -> None:
         """Retry the same records later, without counting an attempt."""
-        self._context.counters(self._owner.key).retried += tracked.frame.count
+        self._context.counters(self._owner.key).retried += tracked.frame.rows
         tracked.refusals += 1
         policy = self._owner.stage.retry
         self._delay(tracked, backoff_ms(policy, tracked.refusals, wish_ms, self._context.chance))
@@ -594,8 +618,8 @@ class Calls:
             tries = tracked.attempt
             self.recent_failures.add(frame.count)
         wish = max([failure.retry_after_ms for failure in failures])
-        self._count(frame.count, len(frame.body))
-        self._context.counters(self._owner.key).retried += frame.count
+        self._count(frame, 1)
+        self._context.counters(self._owner.key).retried += frame.rows
         wait = backoff_ms(self._owner.stage.retry, tries, wish, self._context.chance)
         self._delay(again, wait, "" if busy else failures[0].reason)
 
@@ -608,7 +632,7 @@ class Calls:
         def due() -> None:
             del self._delayed[timer]
             if failed and not self._owner.alone and self._give_back(now, failed):
-                self._count(-now.frame.count, -len(now.frame.body))
+                self._count(now.frame, -1)
             else:
                 self._again.append(now)
             self._context.touch(self._owner)
@@ -618,6 +642,8 @@ class Calls:
 
     def _give_back(self, tracked: TrackedFrame, reason: str) -> bool:
         """Return failed records to their producer for another instance, if possible."""
+        if has_skipped_rows(tracked.frame):
+            return False  # The producer would resend the table with its dead-lettered rows.
         if tracked.frame.key_hashes_column:
             return self._recall(tracked, reason)
         # The last attempt stays here, because a resend could merge the records with others that
@@ -640,8 +666,7 @@ class Calls:
         if returned is None:
             return False
         for tracked, places in returned.items():
-            lengths = tracked.frame.lengths
-            self._count(-len(places), -sum([lengths[place] for place in places]))
+            self._count(tracked.frame.select(sorted(places)), -1)
         self._turns.remove(returned)
         self._turns.free(failed.frame)
         return True
@@ -673,14 +698,39 @@ class Calls:
         if others:
             rest = tracked.fork(tracked.frame.select(others), tracked.attempt, tracked.refusals)
             rest.suspicion = tracked.suspicion
-            self._count(rest.frame.count, len(rest.frame.body))
+            self._count(rest.frame, 1)
             rest = self._turns.again(rest)
         self.worked_off(tracked)
         return rest
 
+    def _skip_rows(self, tracked: TrackedFrame, failure: Failure) -> None:
+        """Dead-letter a table's bad rows, and deliver the rest once they are on disk."""
+        table = tracked.frame.select([failure.index])
+        rest = without_rows(table, [bad.row for bad in failure.rows])
+        self._context.counters(self._owner.key).rejected += table.rows - (rest.rows if rest else 0)
+        if rest is None:
+            self._letters.add_rows(self._owner, self._ending(tracked, table), failure, lambda: None)
+            return
+        again = tracked.fork(rest, tracked.attempt)
+        self._count(rest, 1)
+        self._turns.take(rest)
+        self._storing[again] = None
+
+        def stored() -> None:
+            del self._storing[again]
+            self._again.append(again)
+            self._context.touch(self._owner)
+
+        self._letters.add_rows(self._owner, tracked.fork(table, tracked.attempt), failure, stored)
+
     def _bury(self, tracked: TrackedFrame, frame: Frame, failures: tuple[Failure, ...]) -> None:
+        letter = self._ending(tracked, frame)
+        self._context.counters(self._owner.key).rejected += frame.rows
+        self._letters.add(self._owner, letter, failures)
+
+    def _ending(self, tracked: TrackedFrame, frame: Frame) -> TrackedFrame:
+        """Track records that end as dead letters, and that keep their turns until then."""
         letter = apart(tracked, frame)
         if frame.key_hashes_column:
             letter.acks = (*letter.acks, self._turns.hold(frame))
-        self._context.counters(self._owner.key).rejected += frame.count
-        self._letters.add(self._owner, letter, failures)
+        return letter

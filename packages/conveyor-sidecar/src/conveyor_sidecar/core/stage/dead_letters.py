@@ -6,14 +6,16 @@ eventually stops the source. A full disk therefore causes backpressure and never
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Protocol
 
-from conveyor_sdk.carrier.frame import Frame
+from conveyor_sdk.carrier.frame import Frame, merge_frames
 from conveyor_sidecar.core.context import EngineContext
 from conveyor_sidecar.core.effects import StoreDeadLetter
-from conveyor_sidecar.core.events import Failure, Oversize
+from conveyor_sidecar.core.events import Failure, FailureKind, Oversize
 from conveyor_sidecar.core.lanes.ack_tracking import PendingAck, TrackedFrame
 from conveyor_sidecar.core.lanes.record_index import index_of
+from conveyor_sidecar.core.stage.bad_rows import rows_frame, without_rows
 from conveyor_sidecar.core.stage.stored_dead_letters import StoredDeadLetters
 from conveyor_sidecar.core.table import InstanceKey
 
@@ -37,6 +39,20 @@ class DeadLetterOwner(Protocol):
         ...
 
 
+class _Then(PendingAck):
+    """Calls a function when its records have ended."""
+
+    __slots__ = ("_then",)
+
+    def __init__(self, then: Callable[[], None]) -> None:
+        super().__init__()
+        self._then = then
+
+    def on_end(self) -> None:
+        """Call the function."""
+        self._then()
+
+
 class PendingDeadLetters:
     """The dead letters of all instances that are not on disk yet."""
 
@@ -57,7 +73,7 @@ class PendingDeadLetters:
     def refused(self, instance: InstanceKey) -> int:
         """Return how many of an instance's records have a dead letter that failed to store."""
         letters = [self._letters[letter_id] for letter_id in self._refused]
-        return sum([max(1, one.frame.count) for one, _, owner in letters if owner == instance])
+        return sum([max(1, one.frame.rows) for one, _, owner in letters if owner == instance])
 
     def add(
         self,
@@ -81,11 +97,34 @@ class PendingDeadLetters:
             failures,
             tracked.attempt,
             tombstone,
-            owner.keeps_ids(tracked.frame),
+            owner.keeps_ids(tracked.frame) or any(one.row is not None for one in failures),
         )
         self._letters[letter.letter_id] = (letter, tracked, owner.key)
         self._context.budget.bytes += len(tracked.frame.body)
         self._context.emit(letter)
+
+    def add_rows(
+        self,
+        owner: DeadLetterOwner,
+        table: TrackedFrame,
+        failure: Failure,
+        then: Callable[[], None],
+    ) -> None:
+        """Store the bad rows of one table as dead letters; then call `then` and release `table`."""
+
+        def stored() -> None:
+            rows = {bad.row for bad in failure.rows}
+            self._stored.remember_rows(owner.key, table, rows, self._context.now_ms)
+            then()
+            table.release()
+
+        table.report(index_of(table.frame).source_records())
+        failures = [
+            Failure(place, FailureKind.REJECT, bad.reason, bad.detail, row=bad.row)
+            for place, bad in enumerate(failure.rows)
+        ]
+        frame = rows_frame(table.frame, failure.rows)
+        self.add(owner, TrackedFrame(frame, (_Then(stored),), table.attempt), tuple(failures))
 
     def on_stored(self, letter_id: int) -> None:
         """Release the records of a dead letter that is now on disk."""
@@ -94,7 +133,7 @@ class PendingDeadLetters:
         if found is None:
             return
         letter, tracked, _ = found
-        records = tracked.frame.count if letter.tombstone is None else 1
+        records = tracked.frame.rows if letter.tombstone is None else 1
         self._context.counters(letter.instance).dead += records
         self._context.budget.bytes -= len(tracked.frame.body)
         tracked.report(index_of(tracked.frame).source_records())
@@ -110,13 +149,29 @@ class PendingDeadLetters:
     def without_stored(
         self, instance: InstanceKey, frame: Frame, ack: PendingAck | TrackedFrame
     ) -> Frame:
-        """Omit redelivered records that already have a stored dead letter."""
+        """Omit redelivered records and rows that already have a stored dead letter."""
         places = self._stored.places(instance, frame, self._context.now_ms)
-        if not places:
+        if places:
+            self._context.counters(instance).duplicates += frame.rows_at(places)
+            ack.report(index_of(frame.select(places)).source_records())
+            frame = frame.select(sorted(set(range(frame.count)).difference(places)))
+        return self._without_stored_rows(instance, frame, ack) if frame.rows_column else frame
+
+    def _without_stored_rows(
+        self, instance: InstanceKey, frame: Frame, ack: PendingAck | TrackedFrame
+    ) -> Frame:
+        skipped = self._stored.skipped_rows(instance, frame)
+        if not skipped:
             return frame
-        self._context.counters(instance).duplicates += len(places)
-        ack.report(index_of(frame.select(places)).source_records())
-        return frame.select(sorted(set(range(frame.count)).difference(places)))
+        ack.report(index_of(frame.select(sorted(skipped))).source_records())
+        records = [frame.select([place]) for place in range(frame.count)]
+        left = [
+            without_rows(record, skipped[place]) if place in skipped else record
+            for place, record in enumerate(records)
+        ]
+        rest = merge_frames([record for record in left if record] or [frame.select(())])
+        self._context.counters(instance).duplicates += frame.rows - rest.rows
+        return rest
 
     def on_failed(self, letter_id: int, reason: str) -> None:
         """Schedule a retry of a dead letter that could not be stored."""

@@ -143,6 +143,10 @@ class KeyOrderQueue:
             self._taken.update(now.frame.key_hashes or ())
         return now
 
+    def take(self, frame: Frame) -> None:
+        """Retake the turns of records of the finished call that are the first of their turns."""
+        self._taken.update(frame.key_hashes or ())
+
     def park(self, tracked: TrackedFrame) -> None:
         """Park records of the finished call ahead of all later records."""
         self._parked.insert(self._returned, tracked)

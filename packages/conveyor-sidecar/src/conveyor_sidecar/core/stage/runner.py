@@ -10,6 +10,7 @@ faster than its consumers accept would otherwise exhaust the process's memory.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
 
@@ -43,6 +44,7 @@ from conveyor_sidecar.core.lanes.lane import LaneConsumer, Receipt
 from conveyor_sidecar.core.lanes.mark_barrier import Barrier
 from conveyor_sidecar.core.lanes.partial_acks import apart
 from conveyor_sidecar.core.source.commits import Commits
+from conveyor_sidecar.core.stage.bad_rows import rows_problem
 from conveyor_sidecar.core.stage.calls import Calls
 from conveyor_sidecar.core.stage.dead_letters import PendingDeadLetters
 from conveyor_sidecar.core.stage.dead_outputs import dead_outputs, live_outputs
@@ -51,6 +53,9 @@ from conveyor_sidecar.core.stage.nacks import Nacks
 from conveyor_sidecar.core.stage.response_checks import failures_problem, outputs_problem
 from conveyor_sidecar.core.stage.service_marks import ServiceMarks
 from conveyor_sidecar.core.table import Instance, InstanceKey, Pipeline, Stage, StageKind
+
+WAITS_FOR_TABLES = "waits for a service that accepts tables"
+"""The problem that a stage reports while it holds tables; `conveyor why` recognizes it."""
 
 
 class Runner:
@@ -146,12 +151,14 @@ class Runner:
         found = self.incoming_lanes.open_records
         asked = self.end_of_input.custody
         found.add(OpenRecords(asked.records, asked.bytes, asked.since_ms, asked.uncommitted))
-        found.in_hand = self.calls.records
+        found.in_hand = self.calls.rows
         found.put_off, found.calls = self.calls.put_off, self.calls.open
         found.call_since_ms = self.calls.since_ms
         found.stalled_since_ms = self.calls.stalled_since_ms
         found.refused = self._letters.refused(self.key)
         found.deserted = int(self.service is None and found.records > 0)
+        if self.service is not None and self.calls.holds_tables_for(self.service):
+            found.problem = WAITS_FOR_TABLES
         found.released = [str(self.key.number)] if self._released else []
         return found
 
@@ -195,7 +202,7 @@ class Runner:
 
     def take(self, frame: Frame, ack: PendingAck) -> None:
         """Accept records into the stage; `ack` ends with them."""
-        self._counters.received += frame.count
+        self._counters.received += frame.rows
         if self._seen is not None:
             frame = self._unseen(self._seen, frame, ack)
         frame = self._letters.without_stored(self.key, frame, ack)
@@ -207,13 +214,13 @@ class Runner:
 
     def gave_back(self, frame: Frame) -> None:
         """See `nacks.NackOwner`."""
-        self._counters.abandoned += frame.count
+        self._counters.abandoned += frame.rows
         if self._seen is not None:
             self._seen.forget(frame)
 
     def try_here(self, tracked: TrackedFrame) -> None:
         """See `nacks.NackOwner`."""
-        self._counters.received += tracked.frame.count
+        self._counters.received += tracked.frame.rows
         if self._seen is not None:
             tracked.frame = self._unseen(self._seen, tracked.frame, tracked.acks[0])
         if tracked.frame.count:
@@ -262,7 +269,7 @@ class Runner:
             failures = tuple([replace(one, kind=FailureKind.BUSY) for one in failures])
             untouched.clear()
         again = untouched
-        problem = failures_problem(count, failures)
+        problem = failures_problem(count, failures) or rows_problem(tracked.frame, failures)
         if not problem and failures and tracked.frame.key_hashes_column:
             last_attempt = tracked.attempt >= self.stage.retry.attempts
             again = untouched | overtakers(tracked.frame, failures, last_attempt)
@@ -279,14 +286,16 @@ class Runner:
             return
         if self.stage.kind is StageKind.SINK:
             written = count - len(failures) - len(again)
-            self._counters.written += written
+            self._counters.written += _handled_rows(tracked.frame, again, failures)
             self.calls.succeeded(written)
             if (part := _part(tracked, again, failures)) is not None:
                 part.release()
         if failures:
             self.calls.failed_records(tracked, failures)
         if again:
-            self.calls.deliver_next(tracked, sorted(again), len(again - untouched))
+            self.calls.deliver_next(
+                tracked, sorted(again), tracked.frame.rows_at(again - untouched)
+            )
         self._worked_off(tracked, count - len(again))
 
     def _all_handled(self, event: CallFinished) -> None:
@@ -414,9 +423,13 @@ class Runner:
             return str(error)
         parents = outputs.parents
         passed = len(parents) if isinstance(parents, range) else len(set(parents))
-        self._counters.passed += passed
         handled = inputs.count - len(failures) - len(again)
-        self._counters.filtered += handled - passed
+        filtered = handled - passed
+        if inputs.rows_column:
+            passed = _passed_rows(inputs, parents, frame)
+            filtered = _handled_rows(inputs, again, failures) - passed
+        self._counters.passed += passed
+        self._counters.filtered += filtered
         self.calls.succeeded(handled)
         part = _part(tracked, again, failures)
         if frame.count:
@@ -447,6 +460,22 @@ class Runner:
             if isinstance(ack, Receipt):
                 records -= self.incoming_lanes.worked_off(ack, records)
         self.calls.worked_off(tracked)
+
+
+def _handled_rows(frame: Frame, again: set[int], failures: Sequence[Failure]) -> int:
+    """Return the number of a call's rows that neither failed nor are redelivered."""
+    if not (again or failures):
+        return frame.rows
+    return frame.rows - frame.rows_at(again.union([failure.index for failure in failures]))
+
+
+def _passed_rows(inputs: Frame, parents: Sequence[int], outputs: Frame) -> int:
+    """Return how many input rows have an output. A table that shrinks has filtered the others."""
+    made: Counter[int] = Counter()
+    for parent, rows in zip(parents, outputs.table_rows, strict=True):
+        made[parent] += rows or 1
+    had = inputs.table_rows
+    return sum([min(rows, had[parent] or 1) for parent, rows in made.items()])
 
 
 def _part(

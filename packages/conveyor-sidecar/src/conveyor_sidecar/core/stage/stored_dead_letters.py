@@ -3,11 +3,12 @@
 A frame is acknowledged when all its records have ended. If its stage restarts before that, for
 example after a service crash, the whole frame is redelivered, and a dead-lettered record would get
 a second dead letter. Its record ID is therefore kept for as long as the frame may be redelivered.
+The same goes for the dead-lettered rows of a table, which its redelivery must skip again.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass
 
 from conveyor_sdk.carrier.frame import Frame
@@ -25,6 +26,8 @@ AGAIN_MS = 600_000
 class _Stored:
     at_ms: int
     acks: Sequence[PendingAck]
+    rows: Set[int] | None = None
+    """The dead-lettered rows of a table, or None if the whole record is a dead letter."""
 
 
 class StoredDeadLetters:
@@ -44,6 +47,23 @@ class StoredDeadLetters:
         while len(known) > STORED_MAX:
             del known[next(iter(known))]
 
+    def remember_rows(
+        self, instance: InstanceKey, table: TrackedFrame, rows: Set[int], now_ms: int
+    ) -> None:
+        """Note that the dead letters of these rows of one table are on disk."""
+        known = self._known.setdefault((instance.pipeline, instance.stage), {})
+        before = known.get(lineage := table.frame.lineage())
+        if before is None or before.rows is not None:
+            known[lineage] = _Stored(now_ms, table.acks, {*rows, *((before and before.rows) or ())})
+        while len(known) > STORED_MAX:
+            del known[next(iter(known))]
+
+    def skipped_rows(self, instance: InstanceKey, frame: Frame) -> Mapping[int, Set[int]]:
+        """Return the tracked rows of a frame's tables, by index. Call `places` first."""
+        known = self._known.get((instance.pipeline, instance.stage))
+        found = map(known.get, _lineages(frame)) if known else ()
+        return {place: one.rows for place, one in enumerate(found) if one and one.rows}
+
     def has_some(self, instance: InstanceKey) -> bool:
         """Return whether any record of this stage may be tracked."""
         return bool(self._known.get((instance.pipeline, instance.stage)))
@@ -54,7 +74,8 @@ class StoredDeadLetters:
         if not known:
             return []
         self._forget(known, now_ms)
-        return [place for place, one in enumerate(_lineages(frame)) if one in known]
+        found = map(known.get, _lineages(frame))
+        return [place for place, one in enumerate(found) if one and one.rows is None]
 
     @staticmethod
     def _forget(known: dict[bytes, _Stored], now_ms: int) -> None:

@@ -129,7 +129,7 @@ def arrived(link: str, data: Received) -> LaneMessageReceived:
 def received(frame: Frame) -> Frame:
     """Record a span for a frame's arrival, and return the frame with that context."""
     origin = frame.origins[0] if frame.origins else None
-    facts = {"conveyor.lane": frame.lane, "conveyor.records": frame.count}
+    facts = {"conveyor.lane": frame.lane, "conveyor.records": frame.rows}
     named = {"conveyor.pipeline": origin.pipeline} if origin else {}
     with batch_span(
         "conveyor.receive", frame.traceparent, SpanKind.CONSUMER, {**facts, **named}

@@ -46,6 +46,7 @@ from conveyor_sdk.wire.carrier_pb2 import Exchange
 from conveyor_sidecar.core.acked_marks import ended_marks
 from conveyor_sidecar.core.effects import CallService, CancelCall
 from conveyor_sidecar.core.events import (
+    BadRow,
     CallFailed,
     CallFailureKind,
     CallFinished,
@@ -315,7 +316,8 @@ class ServiceCalls:
             self.errors.note(*place, said + event.reason)
         elif event.failures:
             for failure in event.failures:
-                _hide_secrets(failure, effect.config)
+                for failed in (failure, *failure.rows):
+                    _hide_secrets(failed, effect.config)
             # A record that the service did not start was only blocked by the one that failed.
             begun = (one for one in event.failures if one.kind is not FailureKind.NOT_BEGUN)
             cause = next(begun, None)
@@ -491,12 +493,18 @@ class ServiceCalls:
             database="" if facts is None else facts.database,
             seeks=0 if facts is None else facts.seeks,
             dead_letter_routes=True,
+            last_attempt=self._is_last_attempt(effect),
             table_output=None if facts is None else TABLE_OUTPUTS[facts.table_output],
         )
         call.timeout.FromMilliseconds(effect.timeout_ms)
         if effect.watermark_us is not None:
             call.watermark.FromMicroseconds(effect.watermark_us)
         return call
+
+    def _is_last_attempt(self, effect: CallService) -> bool:
+        pipeline = self._table.routes.table.pipelines.get(effect.instance.pipeline)
+        stage = None if pipeline is None else pipeline.stages.get(effect.instance.stage)
+        return stage is not None and effect.attempt >= stage.retry.attempts
 
     def _request(self, effect: CallService, service: LocalService, lineage: bytes) -> list[bytes]:
         """Build the request in parts. Only `lineage` differs between the transports."""
@@ -543,7 +551,7 @@ class ServiceCalls:
         )
         reason = str(status)
         if kind is CallFailureKind.DEADLINE:
-            reason = f"{status.code.name}: {late_reason(effect.frame.count, effect.deadline_ms)}"
+            reason = f"{status.code.name}: {late_reason(effect.frame.rows, effect.deadline_ms)}"
         elif status.code is grpc.StatusCode.UNIMPLEMENTED:
             try:
                 channel = self._pool.channel(service.endpoint)
@@ -574,14 +582,14 @@ def _span_of(
         "conveyor.pipeline": effect.instance.pipeline,
         "conveyor.stage": effect.instance.stage,
         "conveyor.service": service.name,
-        "conveyor.records": effect.frame.count,
+        "conveyor.records": effect.frame.rows,
         "conveyor.attempt": effect.attempt,
     }
     name = _SPAN_NAMES.get(service.kind, "conveyor.call")
     return name, effect.frame.traceparent, SpanKind.CLIENT, facts
 
 
-def _hide_secrets(failed: CallFailed | Failure, config: Mapping[str, str]) -> None:
+def _hide_secrets(failed: CallFailed | Failure | BadRow, config: Mapping[str, str]) -> None:
     failed.reason = without_secrets(failed.reason, config)
     failed.detail = without_secrets(failed.detail, config)
 

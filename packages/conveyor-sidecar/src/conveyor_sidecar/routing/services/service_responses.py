@@ -14,8 +14,8 @@ from google.protobuf.message import DecodeError
 
 from conveyor_sdk.carrier import OFFSET_MAX, SourceRecords, TransformAnswer
 from conveyor_sdk.carrier.frame import write_u64
-from conveyor_sdk.wire import record_pb2, sink_pb2
-from conveyor_sidecar.core.events import Failure, FailureKind, Oversize
+from conveyor_sdk.wire import record_pb2, sink_pb2, tables_pb2
+from conveyor_sidecar.core.events import BadRow, Failure, FailureKind, Oversize
 from conveyor_sidecar.errors import ProtocolError
 
 if TYPE_CHECKING:
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
 _REASON_CHARACTERS_MAX = 1_024
 _DETAIL_CHARACTERS_MAX = 8 * 1024
+_NO_REASON = "the service gave no reason"
 _POSITION_BYTES_MAX = 1_024
 _RETRY_AFTER_MS_MAX = 3_600_000
 
@@ -32,6 +33,7 @@ FAILURE_KINDS = {
     record_pb2.FAILURE_KIND_REJECT: FailureKind.REJECT,
     record_pb2.FAILURE_KIND_BUSY: FailureKind.BUSY,
     record_pb2.FAILURE_KIND_NOT_BEGUN: FailureKind.NOT_BEGUN,
+    record_pb2.FAILURE_KIND_ROWS: FailureKind.ROWS,
 }
 
 
@@ -75,7 +77,8 @@ def record_failures(failures: Iterable[record_pb2.Failure], count: int) -> tuple
     """Convert per-record failures, keeping the first for each record.
 
     Raises:
-        ProtocolError: A failure refers to a record that the call did not have.
+        ProtocolError: A failure refers to a record that the call did not have, or has an invalid
+            row.
     """
     found: dict[int, Failure] = {}
     for failure in failures:
@@ -84,18 +87,32 @@ def record_failures(failures: Iterable[record_pb2.Failure], count: int) -> tuple
             raise ProtocolError(
                 f"a failure refers to record {index}, but the call had {count} records"
             )
+        rows = [_bad_row(row) for row in failure.rows] if failure.rows else ()
         found.setdefault(
             index,
             Failure(
                 index=index,
                 kind=FAILURE_KINDS.get(failure.kind, FailureKind.RETRY),
-                reason=failure.reason[:_REASON_CHARACTERS_MAX] or "the service gave no reason",
+                reason=failure.reason[:_REASON_CHARACTERS_MAX]
+                or (rows[0].reason if rows else _NO_REASON),
                 detail=failure.detail[:_DETAIL_CHARACTERS_MAX],
                 retry_after_ms=retry_after_ms(failure),
                 shared=failure.shared,
+                rows=rows,
             ),
         )
     return tuple(found.values())
+
+
+def _bad_row(row: tables_pb2.RowFailure) -> BadRow:
+    try:
+        is_table = record_pb2.Record.FromString(row.record).HasField("table")
+    except DecodeError as error:
+        raise ProtocolError(f"rejected row {row.row} is not a valid Record") from error
+    if is_table or not row.record:
+        raise ProtocolError(f"rejected row {row.row} must be a record with that row's content")
+    reason = row.reason[:_REASON_CHARACTERS_MAX] or _NO_REASON
+    return BadRow(row.row, row.record, reason, row.detail[:_DETAIL_CHARACTERS_MAX])
 
 
 def retry_after_ms(message: record_pb2.Failure) -> int:

@@ -25,6 +25,8 @@ import grpc.aio
 from google.protobuf.message import DecodeError
 from grpc_health.v1 import health_pb2
 
+from conveyor_registry.model import ServiceKind
+from conveyor_sdk.wire import info_pb2
 from conveyor_sidecar.core.events import Event, ServiceDown, ServiceUp
 from conveyor_sidecar.routing.client_pool import ClientPool
 from conveyor_sidecar.routing.routing_table import LocalService
@@ -72,7 +74,7 @@ class ServiceWatch:
         self._watched: dict[str, tuple[LocalService, asyncio.Task[None]]] = {}
         self._withdrawn: dict[str, LocalService] = {}
         self._up: set[str] = set()
-        self._commit_marks: dict[str, bool] = {}
+        self._described: dict[str, info_pb2.ServiceDescription] = {}
         self._is_read = is_read
         self._on_down = on_down
         self._stopping: dict[str, tuple[LocalService, asyncio.TimerHandle]] = {}
@@ -126,7 +128,7 @@ class ServiceWatch:
     def _drop(self, service_id: str, reason: str) -> None:
         service, task = self._watched.pop(service_id)
         task.cancel()
-        self._commit_marks.pop(service_id, None)
+        self._described.pop(service_id, None)
         self._report(service, reason)
 
     def _report(self, service: LocalService, reason: str) -> None:
@@ -187,8 +189,8 @@ class ServiceWatch:
     async def _follow_health(self, service: LocalService, channel: grpc.aio.Channel) -> None:
         """Follow the process's health status, or assume that it is up if it reports none."""
         await self._lines.open(service.endpoint)
-        if service.transactional:
-            self._commit_marks[service.service_id] = await _reads_commit_marks(service, channel)
+        if service.kind in (ServiceKind.TRANSFORM, ServiceKind.SINK):
+            self._described[service.service_id] = await _description(service, channel)
         said = True
         while said:
             said = await self._hear_health(service, channel)
@@ -226,6 +228,7 @@ class ServiceWatch:
             return
         self._up.add(service.service_id)
         logger.info("service %s at %s is up", service.name, service.endpoint)
+        described = self._described.get(service.service_id) or info_pb2.ServiceDescription()
         self._post(
             ServiceUp(
                 service.service_id,
@@ -234,7 +237,8 @@ class ServiceWatch:
                 batch_bytes_max=service.batch_bytes_max,
                 process=service.endpoint,
                 transactional=service.transactional,
-                commit_marks=self._commit_marks.get(service.service_id, False),
+                commit_marks=service.transactional and described.commit_marks,
+                accepts_tables=described.accepts_tables,
             )
         )
 
@@ -244,17 +248,25 @@ class ServiceWatch:
             self._report(service, reason)
 
 
-async def _reads_commit_marks(service: LocalService, channel: grpc.aio.Channel) -> bool:
-    """Ask the connected process whether it supports commit marks.
+async def _description(
+    service: LocalService, channel: grpc.aio.Channel
+) -> info_pb2.ServiceDescription:
+    """Ask the connected process whether it supports commit marks and tables.
 
-    The routing table cannot tell, because upgrading a service does not change it. On an error this
-    returns False, since every transactional service understands the older marks.
+    The routing table cannot tell, because it may still describe an earlier process. A process that
+    does not respond in time is asked again, or its tables would wait forever. After any other error
+    it is assumed to support neither; every transactional service understands the older marks.
     """
-    try:
-        described = await describe(channel)
-    except grpc.aio.AioRpcError:
-        return False
-    return any(one.commit_marks for one in described.services if one.name == service.name)
+    while True:
+        try:
+            described = await describe(channel)
+        except grpc.aio.AioRpcError as error:
+            if error.code() is not grpc.StatusCode.DEADLINE_EXCEEDED:
+                return info_pb2.ServiceDescription()
+            await asyncio.sleep(_HEALTH_AGAIN_S)
+        else:
+            own = (one for one in described.services if one.name == service.name)
+            return next(own, info_pb2.ServiceDescription())
 
 
 def _say_down(service: LocalService, reason: str) -> None:
