@@ -305,3 +305,30 @@ async def test_names_lead_nowhere(tmp_path: Path) -> None:
     assert len(read(tmp_path / "elsewhere")) == 1
     await store.close()
     await elsewhere.close()
+
+
+@pytest.mark.asyncio
+async def test_a_table_counts_as_its_rows_across_restarts(tmp_path: Path) -> None:
+    store = DeadLetterStore(tmp_path)
+    await store.append("flights", [letter(0), replace(letter(1), rows=300), letter(2)])
+    await store.load()
+    assert store.held()[0][1] == 302
+    await store.remove("flights", [1])
+    assert store.held()[0][1] == 2
+
+
+@pytest.mark.asyncio
+async def test_a_row_that_a_replay_rejects_again_is_stored_once(tmp_path: Path) -> None:
+    first, second = (replace(letter(0), row=row, lineage=f"{row:032x}") for row in (3, 4))
+    await DeadLetterStore(tmp_path).append("flights", [first])
+    store = DeadLetterStore(tmp_path)
+    await store.load()
+    await store.append("flights", [first, second])
+    await store.append("flights", [second])
+    assert read(tmp_path) == [first, second]
+
+    failed_again = replace(first, row=None)  # Its redrive then removes the first dead letter.
+    await store.append("flights", [failed_again])
+    await store.remove("flights", [0])
+    await store.append("flights", [first])
+    assert read(tmp_path)[-2:] == [failed_again, first]

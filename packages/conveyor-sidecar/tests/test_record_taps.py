@@ -92,3 +92,17 @@ async def test_who_cannot_look_hears_why() -> None:
     with pytest.raises(BusyError):
         async with looking(taps):
             pass
+
+
+async def test_tables_count_as_their_rows_and_leave_key_filters_to_the_client() -> None:
+    """The key of a table is not that of its rows."""
+    table = record_pb2.Record(key=b"bucket", table={"rows": 300}).SerializeToString()
+    field = record_field(table)
+    tables = call(3)
+    lengths, rows = (number.to_bytes(4, "little") * 3 for number in (len(field), 300))
+    tables.frame = replace(tables.frame, body=field * 3, lengths_column=lengths, rows_column=rows)
+    taps = RecordTaps()
+    async with looking(taps, filter='key == "7"') as stream:
+        taps.look(tables)
+        seen = await anext(stream)
+    assert (seen.passed, seen.looked_at, len(seen.records)) == (900, 600, 2)

@@ -14,9 +14,12 @@ from conveyor_grpc.wire import taps_pb2 as wire
 from conveyor_operations.dead_letters.data import record_data, text_of
 from conveyor_operations.dead_letters.sidecars import Connect, possible_holders
 from conveyor_operations.errors import UnavailableError
-from conveyor_registry.model import Pipeline, nearest, parse_document
+from conveyor_operations.table_records import row_count, rows_of, table_summary
+from conveyor_registry.model import Pipeline, nearest, parse_document, parse_predicate
 
 MASK = "***"
+ROWS_SHOWN_MAX = 500
+"""How many of a table's rows are sampled."""
 
 
 def masked(value: Any, fields: Collection[str]) -> Any:
@@ -37,7 +40,7 @@ def as_data(tapped: wire.TappedRecord, fields: Collection[str]) -> dict[str, Any
     hidden.
     """
     record = tapped.record
-    value: Any = text_of(record.payload)
+    value: Any = table_summary(record) if record.HasField("table") else text_of(record.payload)
     if value is None:
         value = record.payload.hex()
     else:
@@ -98,6 +101,8 @@ async def open_tap(
 ) -> AsyncGenerator[wire.TappedRecords, None]:
     """Find the sidecars that may run the pipeline, and return the stream of their records.
 
+    If pyarrow is installed, tables are replaced by their first rows.
+
     Raises:
         UnavailableError: No such sidecar is registered.
     """
@@ -105,7 +110,37 @@ async def open_tap(
     endpoints = [one.endpoint for one in sidecars if not one.is_gone]
     if not endpoints:
         raise UnavailableError(f"no sidecar is registered for {request.pipeline}")
-    return passing(endpoints, request, connect, on_trouble)
+    return _opened(passing(endpoints, request, connect, on_trouble), request.filter)
+
+
+async def _opened(
+    batches: AsyncGenerator[wire.TappedRecords, None], condition: str
+) -> AsyncGenerator[wire.TappedRecords, None]:
+    async with aclosing(batches):
+        async for some in batches:
+            yield with_rows(some, condition)
+
+
+def with_rows(some: wire.TappedRecords, condition: str) -> wire.TappedRecords:
+    """Replace each readable table by those of its first rows that match a tap's filter."""
+    if not any(tapped.record.HasField("table") for tapped in some.records):
+        return some
+    matches = parse_predicate(condition).matches if condition else None
+    opened = wire.TappedRecords(passed=some.passed, looked_at=some.looked_at)
+    for tapped in some.records:
+        is_table = tapped.record.HasField("table")
+        rows = rows_of(tapped.record, ROWS_SHOWN_MAX) if is_table else None
+        if rows is None:
+            opened.records.append(tapped)
+            continue
+        opened.looked_at = max(0, opened.looked_at - row_count(tapped.record) + len(rows))
+        for row in rows:
+            time_ms = row.event_time.seconds * 1_000 + row.event_time.nanos // 1_000_000
+            if matches is None or matches(row.key, row.type, time_ms, row.headers):
+                opened.records.add(
+                    stage=tapped.stage, attempt=tapped.attempt, at=tapped.at, record=row
+                )
+    return opened
 
 
 def require_reached(unreachable: Collection[str]) -> None:

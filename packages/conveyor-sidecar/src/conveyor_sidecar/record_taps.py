@@ -2,7 +2,8 @@
 
 Without an open tap, the cost per call is one check of an empty set. Decoding records takes CPU time
 from the data path, so a tap samples at most `SHOWN_PER_S` records per second, from the start of
-each call. A tap stops sampling while its client does not read.
+each call. A tap stops sampling while its client does not read. A table counts as its rows, and is
+sent whole. If the filter reads a field that differs between rows, the client applies it to them.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import asyncio
 import logging
 import time
 from collections.abc import AsyncIterator
+from itertools import accumulate
 
 from conveyor_grpc.errors import BusyError, InternalError, InvalidRequestError
 from conveyor_grpc.interceptors import Context
@@ -20,6 +22,7 @@ from conveyor_registry.model import PredicateError, parse_predicate
 from conveyor_sdk.wire import closed_pb2
 from conveyor_sidecar.core.effects import CallService
 from conveyor_sidecar.routing.services.record_inspector import event_time_ms
+from conveyor_sidecar.routing.table_outputs import PER_ROW
 
 _log = logging.getLogger(__name__)
 
@@ -42,6 +45,7 @@ class _Tap:
         except PredicateError as error:
             raise InvalidRequestError(f"invalid filter: {error}") from error
         self._matches = None if predicate is None else predicate.matches
+        self._is_per_row = predicate is not None and not PER_ROW.isdisjoint(predicate.fields)
         self._pipeline = asked.pipeline
         self._stages = frozenset(asked.stages)
         self._next = wire.TappedRecords()
@@ -56,16 +60,21 @@ class _Tap:
         if pipeline != self._pipeline or (self._stages and stage not in self._stages):
             return
         frame = call.frame
-        self._next.passed += frame.count
+        self._next.passed += frame.rows
         count = min(frame.count, self._allowed())
         if not count or self._bytes > WAITING_BYTES_MAX:
             return
-        self._left -= count
-        body = (frame if count == frame.count else frame.select(range(count))).body
+        if frame.rows_column:
+            totals = accumulate([rows or 1 for rows in frame.table_rows[: count - 1]])
+            count = 1 + sum([total < self._left for total in totals])
+        sample = frame.select(range(count))
+        self._left = max(0, self._left - sample.rows)
+        body = sample.body
         self._bytes += len(body)
-        self._next.looked_at += count
+        self._next.looked_at += sample.rows
         for record in closed_pb2.RecordRun.FromString(body).records:
-            if self._matches and not self._matches(
+            matches = None if self._is_per_row and record.HasField("table") else self._matches
+            if matches and not matches(
                 record.key, record.type, event_time_ms(record), record.headers
             ):
                 continue

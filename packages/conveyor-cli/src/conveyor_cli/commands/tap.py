@@ -79,6 +79,8 @@ def tap(
     sampled share when it ends. For a source, you see the input of its direct downstream stages. The
     command connects to the sidecars directly, so their addresses must be reachable from this
     machine.
+
+    A table is shown as its first 500 rows if pyarrow is installed, and otherwise by its size.
     """
     look = _TapPrinter(context, limit, fields)
 

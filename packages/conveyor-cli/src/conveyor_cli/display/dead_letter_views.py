@@ -10,10 +10,12 @@ from conveyor_cli.errors import shown
 from conveyor_grpc.wire import dead_letters_pb2 as wire
 from conveyor_operations.dead_letters.data import text_of
 from conveyor_operations.overview.figures import age, counted
+from conveyor_operations.table_records import row_count, rows_of, table_summary
 from conveyor_sdk.wire import record_pb2
 
 _HEX_BYTES = 16
 _SHOWN_BYTES_MAX = 4_096
+_SHOWN_ROWS_MAX = 20
 
 
 def groups_table(found: list[dict[str, Any]]) -> PlainTable:
@@ -58,8 +60,7 @@ def letter_text(data: Mapping[str, Any], found: wire.Letter) -> str:
             f"type       {record['type'] or '-'}",
             f"event time {record['event_time'] or '-'}",
             *[f"header     {name}: {value}" for name, value in record["headers"].items()],
-            f"payload    {counted(record['payload_bytes'], 'byte')}",
-            *_payload_lines(record_pb2.Record.FromString(found.record).payload),
+            *_content_lines(record_pb2.Record.FromString(found.record)),
         ]
     if data["detail"]:
         lines += ["detail", *[f"  {line}" for line in data["detail"].splitlines()]]
@@ -92,6 +93,20 @@ def _left(total: wire.RedriveProgress) -> list[str]:
     if total.stray:
         words.append(f"{total.stray} need --to: their stage is no longer in the pipeline")
     return words
+
+
+def _content_lines(record: record_pb2.Record) -> list[str]:
+    if not record.HasField("table"):
+        size = counted(len(record.payload), "byte")
+        return [f"payload    {size}", *_payload_lines(record.payload)]
+    lines = [f"payload    {table_summary(record)}"]
+    rows = rows_of(record, _SHOWN_ROWS_MAX)
+    if rows is None:
+        return [*lines, "  cannot show the rows: pyarrow is not installed, or the table is invalid"]
+    lines += [f"  {row.payload.decode()[:_SHOWN_BYTES_MAX]}" for row in rows]
+    if len(rows) < row_count(record):
+        lines.append("  … truncated; use -o json for the whole payload, an Arrow IPC stream")
+    return lines
 
 
 def _payload_lines(payload: bytes) -> list[str]:

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from conveyor_grpc.wire import dead_letters_pb2 as wire
+from conveyor_operations.table_records import row_count
 from conveyor_sdk.wire import record_pb2
 
 _CONTROLS = re.compile(r"[^\x09\x0a\x0d\x20-\x7e\xa0-\ud7ff\uf900-\U000effff]")
@@ -73,6 +74,8 @@ def letter(name: str, found: wire.Letter) -> dict[str, Any]:
             "payload_text": text_of(record.payload),
             "payload_base64": base64.b64encode(record.payload).decode(),
         }
+        if record.HasField("table"):
+            data["record"]["rows"] = row_count(record)
     else:
         data["size"], data["sha256"] = found.size, found.sha256
     return data
@@ -88,7 +91,7 @@ def record_data(record: record_pb2.Record) -> dict[str, Any]:
         except ValueError:  # The timestamp is outside the range of dates.
             event_time = f"{moment.seconds} s and {moment.nanos} ns after 1970"
     return {
-        "key": text_or_hex(record.key),
+        "key": "" if record.table.key_column else text_or_hex(record.key),  # Each row has its own.
         "type": record.type,
         "event_time": event_time,
         "headers": dict(sorted(record.headers.items())),

@@ -31,6 +31,7 @@ from conveyor_operations.dead_letters.sidecars import (
 )
 from conveyor_operations.overview.figures import Data, iso_of
 from conveyor_operations.pipelines.pausing import enable
+from conveyor_operations.table_records import table_summary
 from conveyor_operations.taps import LOOK_MAX_S, passing, stages_shown
 from conveyor_router.dashboard.delegated_client import TIMEOUT_S, DelegatedClient
 from conveyor_sdk.wire.record_pb2 import Record
@@ -265,9 +266,8 @@ def _letter(name: str, found: wire.Letter) -> Data:
     data = letter(name, found)
     record = data["record"]
     if record is not None:
-        payload = Record.FromString(found.record).payload
         del record["payload_base64"], record["payload_text"], record["payload_bytes"]
-        record.update(_payload(payload))
+        record.update(_payload(Record.FromString(found.record)))
     return data
 
 
@@ -277,12 +277,18 @@ def _tapped(tapped: TappedRecord) -> Data:
         "stage": tapped.stage,
         "attempt": tapped.attempt,
         **record_data(tapped.record),
-        **_payload(tapped.record.payload),
+        **_payload(tapped.record),
     }
 
 
-def _payload(payload: bytes) -> Data:
-    """Return the start of a payload as unmodified text, or as hex if it is binary."""
+def _payload(record: Record) -> Data:
+    """Return the start of a payload as unmodified text, or as hex if it is binary.
+
+    A table is only described, because routers do not read Arrow.
+    """
+    payload = record.payload
+    if record.HasField("table"):
+        return {"bytes": len(payload), "text": table_summary(record), "hex": None, "cut": True}
     text = text_of(payload)
     return {
         "bytes": len(payload),

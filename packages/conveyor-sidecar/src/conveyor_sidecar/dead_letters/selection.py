@@ -14,6 +14,7 @@ from conveyor_sdk.wire import record_pb2
 from conveyor_sidecar.dead_letters.dead_letter import Damage, DeadLetter
 from conveyor_sidecar.dead_letters.groups import group_of
 from conveyor_sidecar.dead_letters.store import DeadLetterStore, KeptLetter
+from conveyor_sidecar.routing.table_outputs import PER_ROW
 
 
 class Selection:
@@ -72,5 +73,7 @@ class Selection:
             record = record_pb2.Record.FromString(letter.record)
         except DecodeError:
             return False
+        if record.HasField("table") and not PER_ROW.isdisjoint(self._predicate.fields):
+            return False  # Its rows may differ, and dropping it would delete them all.
         time_ms = record.event_time.ToMilliseconds() if record.HasField("event_time") else 0
         return self._predicate.matches(record.key, record.type, time_ms, record.headers)

@@ -18,7 +18,7 @@ TABLE_OUTPUTS = {
     TableOutput.BY_KEY: tables_pb2.TABLE_OUTPUT_BY_KEY,
 }
 
-_PER_ROW = frozenset({"key", "event_time"})
+PER_ROW = frozenset({"key", "event_time"})
 """The fields that differ between the rows of one table."""
 
 
@@ -35,5 +35,5 @@ def _carries_tables(pipeline: model.Pipeline, edge: model.Edge, accepting: Conta
     return (
         edge.to_stage in accepting
         and pipeline.stage(edge.to_stage).kind is not model.ServiceKind.LOOKUP
-        and (edge.when is None or _PER_ROW.isdisjoint(model.parse_predicate(edge.when).fields))
+        and (edge.when is None or PER_ROW.isdisjoint(model.parse_predicate(edge.when).fields))
     )
