@@ -1,4 +1,4 @@
-"""Resumable readers for use in sources: CSV files and Kafka topics."""
+"""Resumable readers for use in sources: CSV, JSON lines and Parquet files, and Kafka topics."""
 
 import lazy_loader
 

@@ -38,6 +38,10 @@ class CsvError(ValueError):
     """The file cannot be read as CSV. The caller prefixes the message with the file name."""
 
 
+class MalformedLineError(CsvError):
+    """A row of one line is malformed. Another call of `CsvReader.rows` continues after it."""
+
+
 @dataclass(frozen=True, slots=True)
 class CsvOptions:
     """Options that override the reader's detection; see `csv_rows`.
@@ -63,6 +67,8 @@ class CsvReader:
         is_growing: Called at a last line without a terminator; if true, that line is not read.
 
     Attributes:
+        names: The names of the columns.
+        delimiter: The given or detected delimiter.
         line: The number of the last line that was read; after `seek`, counted from there.
         place: The byte position after that line.
         tail: The `TAIL_BYTES` bytes before `place`.
@@ -87,18 +93,29 @@ class CsvReader:
         self._lines = self._whole_lines()
         self._sample: deque[Line] = deque()
         self.line, self.place, self.tail = 0, len(self._source.mark), self._source.mark
-        first, self._delimiter = self._find_header(resumed)
+        first, self.delimiter = self._find_header(resumed)
         deque(itertools.islice(self._texts(), first - 1), maxlen=0)
         has_header = options.header_line is not None or not options.columns
         self._header = next(self._records(), []) if has_header else []
         self._is_padded = len(self._header) > 1 and all(
             name.endswith(" ") for name in self._header[:-1]
         )
-        self._names = _distinct(options.columns or self._header)
+        self.names = _distinct(options.columns or self._header)
+
+    @property
+    def encoding(self) -> str:
+        """The given or detected encoding."""
+        return self._source.encoding
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether the file is UTF-8 with an ASCII delimiter, and its cells are not padded."""
+        is_ascii = self.delimiter == "\t" or "!" <= self.delimiter <= "~"
+        return self.encoding == "utf-8" and is_ascii and not self._is_padded
 
     def rows(self) -> Iterator[tuple[Cells, list[str]]]:
         """Yield each row by column name, with the cells that it has beyond the columns."""
-        names, count = self._names, len(self._names)
+        names, count = self.names, len(self.names)
         for cells in self._records():
             if self._is_padded:
                 cells[:] = [cell.rstrip(" ") for cell in cells]
@@ -206,7 +223,7 @@ class CsvReader:
     def _records(self) -> Iterator[list[str]]:
         """Yield the cells of each row that is not blank."""
         reader = csv.reader(
-            self._texts(), delimiter=self._delimiter, skipinitialspace=True, strict=True
+            self._texts(), delimiter=self.delimiter, skipinitialspace=True, strict=True
         )
         start = self.line + 1
         try:
@@ -218,7 +235,7 @@ class CsvReader:
             if "end of data" in str(error) and self._is_growing():  # a quote is still open
                 return
             where = f" (from line {start})" if self._counts_lines else ""
-            raise CsvError(
+            raise (MalformedLineError if self.line == start else CsvError)(
                 f"has a malformed row before byte {self.place}{where}: {error}. Check its quotes"
             ) from error
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
 from zlib import crc32
@@ -21,8 +22,8 @@ REST = ""
 SETTLED_S = 10.0
 """The last line of a growing file counts as complete once the file has not grown for this long."""
 LOOK_AGAIN_S = 10.0
-_CHECK_BITS = 16
-_CHECK_MASK = (1 << _CHECK_BITS) - 1
+CHECK_BITS = 16
+_CHECK_MASK = (1 << CHECK_BITS) - 1
 
 Row = dict[str, str | list[str] | None]
 
@@ -74,6 +75,23 @@ def csv_rows(
     if isinstance(columns, str):
         raise TypeError(f"columns must be a list of names, not the string {columns!r}")
     options = CsvOptions(delimiter, header_line, columns, encoding)
+    with opened_csv(path, resume, options, growing) as (reader, _):
+        for row, extra in reader.rows():
+            if extra:
+                row[REST] = extra
+            yield row, offset_of(reader.place, reader.tail)
+
+
+def offset_of(place: int, tail: bytes) -> int:
+    """Return the offset of the row that ends at byte `place`, which `tail` precedes."""
+    return place << CHECK_BITS | crc32(tail) & _CHECK_MASK
+
+
+@contextmanager
+def opened_csv(
+    path: str | Path, resume: int | None, options: CsvOptions, growing: bool
+) -> Iterator[tuple[CsvReader, BinaryIO]]:
+    """Open a file at the row after `resume`, and turn its errors into `Busy`."""
     try:
         with Path(path).open("rb") as file:
             reader = CsvReader(
@@ -84,10 +102,7 @@ def csv_rows(
             )
             if resume:
                 _resume(reader, file, resume - 1)
-            for row, extra in reader.rows():
-                if extra:
-                    row[REST] = extra
-                yield row, reader.place << _CHECK_BITS | crc32(reader.tail) & _CHECK_MASK
+            yield reader, file
     except OSError as error:
         raise Busy(
             f"{path} cannot be read: {error.strerror or error}", after=LOOK_AGAIN_S
@@ -106,7 +121,7 @@ def _has_grown_lately(file: BinaryIO, path: str) -> bool:
 
 def _resume(reader: CsvReader, file: BinaryIO, offset: int) -> None:
     """Verify the checksum in `offset`, and move the reader past that row."""
-    place = offset >> _CHECK_BITS
+    place = offset >> CHECK_BITS
     length = min(place, TAIL_BYTES)
     tail = os.pread(file.fileno(), length, place - length)
     if len(tail) < length or crc32(tail) & _CHECK_MASK != offset & _CHECK_MASK:

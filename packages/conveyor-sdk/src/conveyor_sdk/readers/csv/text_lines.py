@@ -40,6 +40,7 @@ class TextLines:
 
     Attributes:
         mark: The byte order mark, which is not part of the first line.
+        encoding: The given or detected encoding.
 
     Raises:
         NotTextError: The encoding is unknown or, during iteration, a line cannot be decoded.
@@ -53,7 +54,7 @@ class TextLines:
             if not (more := self._file.read1(_CHUNK_BYTES)):
                 break
             start += more
-        self.mark, self._encoding = next(
+        self.mark, self.encoding = next(
             (one for one in _MARKS if start.startswith(one[0])), (b"", _named(encoding, start))
         )
         self._reset()
@@ -74,9 +75,9 @@ class TextLines:
         data = self._lines.popleft()
         if self._wide is not None:
             text = data.decode()
-            return Line(text, text.encode(self._encoding))
+            return Line(text, text.encode(self.encoding))
         try:
-            return Line(data.decode(self._encoding), data)
+            return Line(data.decode(self.encoding), data)
         except UnicodeDecodeError as error:
             if self._fallback:
                 return Line(data.decode(self._fallback, "replace"), data)
@@ -97,8 +98,8 @@ class TextLines:
         self._lines: deque[bytes] = deque()
         self._rest: list[bytes] = []
         """The pieces of a line whose end has not been read."""
-        is_wide = self._encoding.startswith(_WIDE)
-        self._wide = codecs.getincrementaldecoder(self._encoding)() if is_wide else None
+        is_wide = self.encoding.startswith(_WIDE)
+        self._wide = codecs.getincrementaldecoder(self.encoding)() if is_wide else None
 
     def _split(self, chunk: bytes) -> None:
         if self._wide is not None:
@@ -116,7 +117,7 @@ class TextLines:
             self._lines.extend(lines)
 
     def _not_text(self, error: UnicodeDecodeError) -> NotTextError:
-        return NotTextError(f"is not text in {self._encoding.upper()} ({error.reason})")
+        return NotTextError(f"is not text in {self.encoding.upper()} ({error.reason})")
 
 
 def _named(encoding: str, start: bytes) -> str:

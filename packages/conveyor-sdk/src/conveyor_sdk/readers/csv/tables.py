@@ -1,0 +1,215 @@
+"""`csv_tables`, which reads a CSV file as tables, with the values and offsets of `csv_rows`.
+
+Arrow parses the blocks in which it agrees with `CsvReader`: UTF-8, and one complete row per line.
+`CsvReader` parses everything else.
+"""
+
+from __future__ import annotations
+
+import codecs
+import os
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import BinaryIO, NamedTuple
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.csv
+
+from conveyor_sdk.readers.columns import check_options, converted, selected, waiting_for_repair
+from conveyor_sdk.readers.csv.reader import (
+    TAIL_BYTES,
+    CsvError,
+    CsvOptions,
+    CsvReader,
+    MalformedLineError,
+)
+from conveyor_sdk.readers.csv.rows import CHECK_BITS, offset_of, opened_csv
+from conveyor_sdk.readers.line_arrays import line_array, line_bounds
+from conveyor_sdk.readers.row_offsets import TEXT_CHARACTERS_MAX, BadRow, RowOffsets, without
+
+BLOCK_BYTES = 1024 * 1024
+IRREGULAR_BYTES = 256 * 1024
+"""How much `CsvReader` parses for one table. It is slower, and holds the GIL."""
+
+
+class _Strings(NamedTuple):
+    """Parsed rows, their offsets, and the reason for the index of each bad one."""
+
+    table: pa.Table
+    offsets: list[int]
+    faults: dict[int, str]
+
+
+def csv_tables(
+    path: str | Path,
+    resume: int | None = None,
+    *,
+    columns: Sequence[str] | None = None,
+    schema: pa.Schema | None = None,
+    null_values: Sequence[str] = ("",),
+    growing: bool = False,
+    delimiter: str = "",
+    header_line: int | None = None,
+    names: Sequence[str] = (),
+    encoding: str = "",
+) -> Iterator[tuple[pa.Table, RowOffsets]]:
+    """Yield a CSV file as tables, each with the offsets of its rows.
+
+    ```python
+    @source(bounded=True, stable_offsets=True)
+    async def sales(resume):
+        for table, offset in csv_tables("sales.csv", resume, schema=pa.schema({"qty": pa.int64()})):
+            yield table, offset
+    ```
+
+    It reads the same files as `csv_rows`, and every column is a string unless `schema` says
+    otherwise. A row becomes a dead letter if it has extra cells, a misplaced quote or a value that
+    does not fit `schema`.
+
+    Args:
+        path: The path of the file.
+        resume: The source's `resume` argument.
+        columns: The columns to read, in this order. By default all.
+        schema: The types of some or all columns.
+        null_values: The cells that mean null in a column that is not a string.
+        growing: See `csv_rows`.
+        delimiter: See `csv_rows`.
+        header_line: See `csv_rows`.
+        names: The names of all columns in the file, which `csv_rows` calls `columns`. Unless
+            `header_line` is also given, the file is taken to have no header.
+        encoding: See `csv_rows`.
+
+    Raises:
+        Busy: As for `csv_rows`, or the file lacks a column.
+    """
+    check_options(columns, schema)
+    if isinstance(names, str) or isinstance(null_values, str):
+        raise TypeError("names and null_values must be lists of strings, not a string")
+    options = CsvOptions(delimiter, header_line, names, encoding, _spell)
+    with waiting_for_repair(path), opened_csv(path, resume, options, growing) as (reader, file):
+        if not reader.names:
+            return
+        found = pa.schema((name, pa.string()) for name in reader.names)
+        advice = "; to name the columns of a file without a header, use names="
+        wanted = selected(found, columns, schema, advice)
+        start = reader.place
+        for strings in _parsed(reader, file, wanted.names):
+            table, faults = _typed(strings, wanted, null_values)
+            bad_rows = []
+            for row, reason in sorted(faults.items()):
+                begin = strings.offsets[row - 1] >> CHECK_BITS if row else start
+                length = min((strings.offsets[row] >> CHECK_BITS) - begin, TEXT_CHARACTERS_MAX)
+                text = os.pread(file.fileno(), length, begin).decode(reader.encoding, "replace")
+                where = f"the row at byte {begin}: {reason}"
+                bad_rows.append(BadRow(strings.offsets[row], where, text.strip("\r\n")))
+            start = strings.offsets[-1] >> CHECK_BITS
+            offsets = np.array(strings.offsets, np.int64)
+            yield table, RowOffsets(offsets[without(len(offsets), faults)], bad_rows)
+
+
+def _spell(option: str, value: object) -> str:
+    return f"{'names' if option == 'columns' else option}={value!r}"
+
+
+def _parsed(reader: CsvReader, file: BinaryIO, wanted: Sequence[str]) -> Iterator[_Strings]:
+    place, tail = reader.place, reader.tail
+    while True:
+        data = os.pread(file.fileno(), BLOCK_BYTES, place) if reader.is_plain else b""
+        data = data[: data.rfind(b"\n") + 1]
+        if data and (strings := _regular(reader, data, place, tail, wanted)):
+            yield strings
+            place, tail = place + len(data), (tail + data[-TAIL_BYTES:])[-TAIL_BYTES:]
+            continue
+        if place != reader.place:
+            reader.seek(place, tail)
+        yield from _irregular(reader, wanted)
+        if reader.place < place + IRREGULAR_BYTES:
+            return
+        place, tail = reader.place, reader.tail
+
+
+def _regular(
+    reader: CsvReader, data: bytes, place: int, tail: bytes, wanted: Sequence[str]
+) -> _Strings | None:
+    """Parse a block with Arrow, or return None if `CsvReader` might read it differently."""
+    if data.startswith(codecs.BOM_UTF8):
+        return None
+    bounds = line_bounds(data)
+    comma = f"\\x{ord(reader.delimiter):02x}"
+    cell = rf'(?:"(?:[^"\r\n]|"")*"|[^ "\r\n{comma}][^\r\n{comma}]*|)'
+    patterns = (rf"^{cell}(?:{comma}{cell})*\r?\n$", rf'[^\x00-\x20\x85\pZ"{comma}]')
+    try:
+        lines = line_array(data, bounds).cast(pa.large_string())
+        if not all(pc.all(pc.match_substring_regex(lines, one)).as_py() for one in patterns):
+            return None
+        table = pyarrow.csv.read_csv(
+            pa.BufferReader(data),
+            pyarrow.csv.ReadOptions(
+                use_threads=False, block_size=len(data) + 1, column_names=reader.names
+            ),
+            pyarrow.csv.ParseOptions(delimiter=reader.delimiter),
+            pyarrow.csv.ConvertOptions(
+                column_types=dict.fromkeys(wanted, pa.string()), include_columns=wanted
+            ),
+        )
+    except pa.ArrowInvalid:
+        return None
+    text, shift = tail + data, len(tail)
+    offsets = [
+        offset_of(place - shift + end, text[end - TAIL_BYTES if end > TAIL_BYTES else 0 : end])
+        for end in (bounds[1:] + shift).tolist()
+    ]
+    return _Strings(table, offsets, {})
+
+
+def _irregular(reader: CsvReader, wanted: Sequence[str]) -> Iterator[_Strings]:
+    """Parse `IRREGULAR_BYTES` or the rest of the file. An error follows the rows before it."""
+    end = reader.place + IRREGULAR_BYTES
+    cells, offsets, faults = [], [], {}
+    rows, failure = reader.rows(), None
+    while reader.place < end:
+        try:
+            row, extra = next(rows)
+            if extra:
+                faults[len(cells)] = (
+                    f"it has {len(row) + len(extra)} cells, but there are {len(row)} columns. "
+                    "Quote values that contain the delimiter"
+                )
+        except StopIteration:
+            break
+        except MalformedLineError as error:
+            faults[len(cells)] = f"not valid CSV: {error.__cause__}. Check its quotes"
+            rows, row = reader.rows(), {}
+        except CsvError as error:
+            failure = error
+            break
+        cells.append(row)
+        offsets.append(offset_of(reader.place, reader.tail))
+    if cells:
+        columns = {name: pa.array([row.get(name) for row in cells], pa.string()) for name in wanted}
+        yield _Strings(pa.table(columns), offsets, faults)
+    if failure is not None:
+        raise failure
+
+
+def _typed(
+    strings: _Strings, schema: pa.Schema, null_values: Sequence[str]
+) -> tuple[pa.Table, dict[int, str]]:
+    """Return the good rows with their declared types, and the reasons for all others."""
+    table, numbers = strings.table, np.flatnonzero(without(len(strings.table), strings.faults))
+    if strings.faults:
+        table = table.take(numbers)
+    nulls = pa.array(null_values, pa.string())
+    for index, field in enumerate(schema):
+        kind = field.type.value_type if pa.types.is_dictionary(field.type) else field.type
+        if kind in (pa.string(), pa.large_string(), pa.string_view(), pa.binary()):
+            continue
+        column = pc.utf8_trim_whitespace(table[field.name])
+        column = pc.if_else(pc.is_in(column, nulls), None, column)
+        if pa.types.is_integer(kind) and pc.any(pc.starts_with(column, "+")).as_py():
+            column = pc.replace_substring_regex(column, r"^\+(\d)", r"\1")
+        table = table.set_column(index, field.name, column)
+    table, faults = converted(table, schema)
+    return table, strings.faults | {int(numbers[row]): why for row, why in faults.items()}
