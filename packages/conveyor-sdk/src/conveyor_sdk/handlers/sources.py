@@ -35,6 +35,8 @@ class Source(Service):
         partitions: Partitions,
         bounded: bool,
         stable_offsets: bool,
+        key: str | None = None,
+        event_time: str | None = None,
     ) -> None:
         super().__init__(function, options)
         if self.shape is not Shape.ASYNC_GENERATOR:
@@ -58,6 +60,11 @@ class Source(Service):
                 "has partitions but does not take partition, so every partition would read the "
                 "same records; add a partition parameter"
             )
+        for option, column in (("key", key), ("event_time", event_time)):
+            if column is not None and not isinstance(column, str):
+                raise self.refused(f"{option}={column!r}: expected the name of one column")
+        self.key = key or ""
+        self.event_time = event_time or ""
         self.asked = asked
         self.partitions = partitions if callable(partitions) else self._checked(partitions)
         if self.partitions == []:
@@ -157,6 +164,8 @@ class SourceDecorator:
         partitions: Partitions = None,
         bounded: bool = False,
         stable_offsets: bool = False,
+        key: str | None = None,
+        event_time: str | None = None,
     ) -> Callable[[Callable[..., Any]], Source]: ...
     def __call__(
         self,
@@ -169,6 +178,8 @@ class SourceDecorator:
         partitions: Partitions = None,
         bounded: bool = False,
         stable_offsets: bool = False,
+        key: str | None = None,
+        event_time: str | None = None,
     ) -> Source | Callable[[Callable[..., Any]], Source]:
         """Declare a source, which reads records from an external system.
 
@@ -183,6 +194,12 @@ class SourceDecorator:
         `resume`, which is None on the first run, and may take `partition` and `ctx`. A position is
         committed automatically when its record and all earlier ones are acknowledged;
         `Source.ended` registers a callback for that.
+
+        With `stable_offsets`, the value may be a table: a `pyarrow.Table` or `RecordBatch`, or a
+        Polars or pandas `DataFrame`. Its position is the offset of its first row, which the others
+        follow consecutively, or an integer array with one offset per row. A replay must yield the
+        same rows at the same offsets, but may divide them into other tables. The rows' type is the
+        source's name, unless you yield `Record(table, type=...)`.
 
         One generator runs per partition. Backpressure keeps it at most one batch ahead of the
         sidecar's credit. It is closed, and its `finally` blocks run, when the partition is
@@ -203,6 +220,9 @@ class SourceDecorator:
                 `resume` is then the first offset to read, and a record that is read twice can be
                 deduplicated. If False, `resume` is the last committed position, and reading
                 continues after it.
+            key: The column of a table, or the field of a single record, that holds the key.
+            event_time: The column or field that holds the event time: a timestamp with a time zone,
+                a date, or an ISO 8601 string with an offset.
 
         Raises:
             DefinitionError: The function cannot be used as a source.
@@ -216,6 +236,8 @@ class SourceDecorator:
                 partitions=partitions,
                 bounded=bounded,
                 stable_offsets=stable_offsets,
+                key=key,
+                event_time=event_time,
             )
 
         return declare if function is None else declare(function)

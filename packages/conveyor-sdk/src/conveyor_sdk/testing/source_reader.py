@@ -3,6 +3,9 @@
 Each record gets an arrival time: the highest event time that its source has reached, plus a random
 delay if there is disorder. No record therefore arrives before the event time of one that was read
 earlier.
+
+After a crash, a partition that has unacknowledged tables is reopened with a cut plan, and what the
+source then sends is redelivered.
 """
 
 from __future__ import annotations
@@ -11,20 +14,21 @@ import asyncio
 import heapq
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import accumulate, pairwise
 from typing import NamedTuple
 
 from conveyor_sdk._runtime.sources.source_stream import SourceStream
 from conveyor_sdk._runtime.workers import Workers
-from conveyor_sdk.carrier import Origin, SourceRecords, split_read_response
-from conveyor_sdk.carrier.columns import read_u32
+from conveyor_sdk.carrier import Frame, Origin, SourceRecords, from_records, split_read_response
+from conveyor_sdk.carrier.columns import read_u32, write_u32, write_u64
+from conveyor_sdk.carrier.table_paths import cut_path
 from conveyor_sdk.context import context_of
 from conveyor_sdk.errors import SdkError
 from conveyor_sdk.handlers.sources import Source
 from conveyor_sdk.testing.results import PIPELINE, DeadLetter, PipelineRun
 from conveyor_sdk.testing.scenario import Scenario
-from conveyor_sdk.wire import closed_pb2, record_pb2, source_pb2
+from conveyor_sdk.wire import closed_pb2, record_pb2, source_pb2, tables_pb2
 
 MESSAGES_MAX = 16
 EARLIEST = -(2**63)
@@ -33,10 +37,21 @@ EARLIEST = -(2**63)
 
 @dataclass(slots=True)
 class _SourceBatch:
-    """A batch from the source: its number of unacknowledged records, and the position after it."""
+    """A batch from the source.
+
+    Attributes:
+        open: The number of its unacknowledged records.
+        position: The position after it.
+        credit: The number of its records and placeholders.
+        cut: The first and the end offset, if it is a cut of several rows.
+        path: The path of its records.
+    """
 
     open: int
     position: bytes
+    credit: int
+    cut: tuple[int, ...] = ()
+    path: int = 0
 
 
 class Arrival(NamedTuple):
@@ -49,6 +64,7 @@ class Arrival(NamedTuple):
         body: The record, serialized as an element of a frame's body.
         event_time: Its event time in microseconds of Unix time, if it has one.
         batch: The source batch that contained it.
+        rows: Its number of rows if it is a table, otherwise 0.
     """
 
     at: int
@@ -57,6 +73,7 @@ class Arrival(NamedTuple):
     body: bytes
     event_time: int | None
     batch: _SourceBatch
+    rows: int = 0
 
 
 class _OpenPartition:
@@ -64,6 +81,7 @@ class _OpenPartition:
 
     def __init__(self, stream_of: Source, scenario: Scenario, workers: Workers, name: str) -> None:
         self.name = name
+        self.committed = b""
         self.read = 0
         self.is_read = False
         """Whether the partition is finished or the record limit has been reached."""
@@ -102,6 +120,7 @@ class SourceReader:
             records.
         last_arrival: The arrival time of the last acknowledged record.
         is_finished: Whether the source will never produce another record.
+        table_output: What the source emits for a table. Set it before the first read.
     """
 
     def __init__(
@@ -110,6 +129,8 @@ class SourceReader:
         self.reached: int | None = None
         self.last_arrival: int | None = None
         self.is_finished = False
+        self.table_output = tables_pb2.TABLE_OUTPUT_UNSPECIFIED
+        self._has_crashed = False
         self._source = source
         self._scenario = scenario
         self._workers = workers
@@ -131,6 +152,19 @@ class SourceReader:
         term = 0 if self._source.stable_offsets else 1
         return Origin(PIPELINE, self._source.name, self._partition.name, term=term)
 
+    def frame_of(self, arrivals: Sequence[Arrival]) -> Frame:
+        """Return the frame of the records that were taken last."""
+        bodies = [one.body for one in arrivals]
+        lengths, offsets = write_u32(map(len, bodies)), [one.offset for one in arrivals]
+        frame = from_records(b"".join(bodies), lengths, self.origin, offsets)
+        if not any(one.rows for one in arrivals):
+            return frame
+        return replace(
+            frame,
+            rows_column=write_u32(one.rows for one in arrivals),
+            paths_column=write_u64(one.batch.path for one in arrivals),
+        )
+
     async def next_arrival(self) -> int | None:
         """Return the next record's arrival time, if any. All taken records must be acknowledged."""
         if self._unopened is None:
@@ -145,6 +179,9 @@ class SourceReader:
 
     async def take(self, count: int, until: int | None) -> list[Arrival]:
         """Take up to `count` records of one partition that arrive no later than `until`."""
+        if self._has_crashed:
+            self._has_crashed = False
+            await self._replay()
         taken: list[Arrival] = []
         # For a seed to reproduce the run, nothing may depend on how the source batches.
         reads_on = self._scenario.seed is not None
@@ -156,6 +193,7 @@ class SourceReader:
 
     def put_back(self, arrivals: Sequence[Arrival]) -> None:
         """Return taken records for redelivery."""
+        self._has_crashed = any(one.rows for one in arrivals)
         for arrival in arrivals:
             heapq.heappush(self._waiting, arrival)
 
@@ -188,9 +226,53 @@ class SourceReader:
         elif resume is not None:
             position = self._source.positions.encode(resume)
         self._latest = EARLIEST
-        self._partition = _OpenPartition(self._source, self._scenario, self._workers, name)
-        opening = source_pb2.OpenPartition(partition=name, resume=position, assignment_term=1)
-        await self._partition.requests.put(source_pb2.ReadRequest(open=opening))
+        self._partition = await self._opened(name, position, None)
+
+    async def _opened(
+        self, name: str, position: bytes, plan: tables_pb2.CutPlan | None
+    ) -> _OpenPartition:
+        partition = _OpenPartition(self._source, self._scenario, self._workers, name)
+        partition.committed = position
+        opening = source_pb2.OpenPartition(
+            partition=name, resume=position, assignment_term=1, cut_plan=plan
+        )
+        call = record_pb2.Call(table_output=self.table_output)
+        await partition.requests.put(source_pb2.ReadRequest(open=opening, call=call))
+        return partition
+
+    async def _replay(self) -> None:
+        """Read the uncommitted batches again, and replace the waiting records with the new ones."""
+        old = self._partition
+        assert old is not None
+        await self.close()
+        plan = tables_pb2.CutPlan(
+            ranges=[offset for batch in old.batches for offset in batch.cut],
+            horizon=int.from_bytes(old.batches[-1].position, "big"),
+        )
+        self._partition = partition = await self._opened(old.name, old.committed, plan)
+        partition.batches, partition.is_read = old.batches, old.is_read
+        wanted = sum(batch.credit for batch in old.batches)
+        credit = record_pb2.Credit(records_limit=wanted, bytes_limit=2**63)
+        await partition.requests.put(source_pb2.ReadRequest(credit=credit))
+        again: dict[int, tuple[bytes, int]] = {}
+        why = "it did not yield the same rows at the same offsets"
+        while partition.read < wanted:
+            answer = split_read_response(await partition.answers.get())
+            if (batch := answer.batch) is not None:
+                partition.read += len(batch.offsets) + len(batch.oversize)
+                again.update(zip(batch.offsets, _bodies(batch), strict=True))
+            elif answer.progress is None:
+                why = why if answer.failure is None else answer.failure.reason
+                break
+        if partition.read != wanted or any(
+            one.offset not in again or (again[one.offset][1] or 1) != (one.rows or 1)
+            for one in self._waiting
+        ):
+            raise SdkError(f"source {self._source.name} cannot be replayed after a crash: {why}")
+        self._waiting = [
+            one._replace(body=again[one.offset][0], rows=again[one.offset][1])
+            for one in self._waiting
+        ]
 
     def _has_next(self) -> bool:
         """Return whether a record is waiting that no unread record can precede."""
@@ -232,20 +314,21 @@ class SourceReader:
             position = batch.oversize[-1].position
         else:
             position = (batch.offsets[-1] + 1).to_bytes(8, "big") if stable else batch.positions[-1]
-        sent = _SourceBatch(len(records), position)
+        sent = _SourceBatch(len(records), position, len(records) + len(batch.oversize))
+        count = sum(read_u32(batch.rows)) if batch.rows else len(records)
+        if batch.rows and count > 1:
+            sent.cut = (batch.first_offset, batch.offsets[-1] + 1)
+            sent.path = cut_path(by_key=len(records) > 1)
         partition.batches.append(sent)
-        bounds = pairwise(accumulate(read_u32(batch.lengths), initial=0))
-        for place, (record, (start, end)) in enumerate(zip(records, bounds, strict=True)):
+        for place, (record, (body, rows)) in enumerate(zip(records, _bodies(batch), strict=True)):
             time = record.event_time.ToMicroseconds() if record.HasField("event_time") else None
             number = self._count + place
             offset = batch.offsets[place] if stable else number
-            arrival = Arrival(
-                self._arrival(time), number, offset, batch.body[start:end], time, sent
-            )
+            arrival = Arrival(self._arrival(time), number, offset, body, time, sent, rows)
             heapq.heappush(self._waiting, arrival)
-        self._result.records_read += len(records)
-        self._count += len(records) + len(batch.oversize)
-        partition.read += len(records) + len(batch.oversize)
+        self._result.records_read += count
+        self._count += count + len(batch.oversize)
+        partition.read += sent.credit
 
     def _arrival(self, event_time: int | None) -> int:
         """Return the arrival time of the record that was just read."""
@@ -264,8 +347,16 @@ class SourceReader:
         partition = self._partition
         assert partition is not None
         while partition.batches and not partition.batches[0].open:
-            position = partition.batches.popleft().position
+            position = partition.committed = partition.batches.popleft().position
             decoded = self._source.positions.decode(position)
             self._result.positions[self._prefix + partition.name] = decoded
             ended = source_pb2.Ended(partition=partition.name, position=position)
             await partition.requests.put(source_pb2.ReadRequest(ended=ended))
+
+
+def _bodies(batch: SourceRecords) -> list[tuple[bytes, int]]:
+    """Return each serialized record of a batch, with its number of rows if it is a table."""
+    lengths = read_u32(batch.lengths)
+    bounds = pairwise(accumulate(lengths, initial=0))
+    rows = read_u32(batch.rows) if batch.rows else [0] * len(lengths)
+    return [(batch.body[start:end], one) for (start, end), one in zip(bounds, rows, strict=True)]

@@ -14,6 +14,8 @@ A record above the size limit is replaced by its size, digest and position (`Ove
 is reported and the source continues. A value that cannot be encoded is handled likewise, and its
 dead letter names the offending field and shows the value.
 
+Tables pass through `table_queue.py`, and each of their cuts is a batch of its own.
+
 An exception from the generator fails the partition after all yielded records are sent, and the
 sidecar decides when to reopen it. When the generator returns, a bounded source has finished the
 partition. An unbounded one is restarted a second later, without the sidecar noticing.
@@ -24,14 +26,16 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
-from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from datetime import timedelta
 from typing import Any
 from weakref import WeakKeyDictionary
 
+from conveyor_sdk._runtime.sources.credit import Credit
 from conveyor_sdk._runtime.sources.loop_share import LoopShare
+from conveyor_sdk._runtime.sources.row_fields import with_row_fields
+from conveyor_sdk._runtime.sources.table_queue import TableQueue, holds_table
 from conveyor_sdk.carrier import (
     FRAME_BYTES_MAX,
     FRAME_BYTES_TARGET,
@@ -50,7 +54,7 @@ from conveyor_sdk.positions.position import checked_offset, log_identity
 from conveyor_sdk.record import PAYLOAD_BYTES_MAX, Record, in_source, other_fields, to_wire
 from conveyor_sdk.values.codec import encode, with_payload
 from conveyor_sdk.values.json_forms import depicted
-from conveyor_sdk.wire import closed_pb2, record_pb2, source_pb2
+from conveyor_sdk.wire import closed_pb2, record_pb2, source_pb2, tables_pb2
 
 LINGER_S = 0.005
 BATCH_TIMES_MAX = 4
@@ -72,67 +76,19 @@ Write = Callable[[bytes], Awaitable[None]]
 """Sends a serialized `ReadResponse`."""
 
 
-class Credit:
-    """The credit that the sidecar has granted for a stream, and how much is spent.
-
-    Thousands of partitions may wait for credit. They are served in order, and a grant wakes only as
-    many as can send.
-    """
-
-    def __init__(self) -> None:
-        self._records_limit = 0
-        self._bytes_limit = 0
-        self._records = 0
-        self._bytes = 0
-        self._waiting: deque[asyncio.Future[None]] = deque()
-
-    @property
-    def place_in_line(self) -> int:
-        """The position that a new waiter would have in the queue, or 0 if it need not wait."""
-        return len(self._waiting) + 1 if self._waiting or not self._open() else 0
-
-    def grant(self, credit: record_pb2.Credit) -> None:
-        """Raise the limits. A grant below an earlier one is stale and is ignored."""
-        self._records_limit = max(self._records_limit, credit.records_limit)
-        self._bytes_limit = max(self._bytes_limit, credit.bytes_limit)
-        self._wake_next()
-
-    async def available(self) -> int:
-        """Wait for the caller's turn, and return the number of records that may be sent.
-
-        The caller must call `spend` before it awaits anything else.
-        """
-        if self.place_in_line:
-            turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._waiting.append(turn)
-            try:
-                await turn
-            except asyncio.CancelledError:
-                self._waiting.remove(turn)
-                self._wake_next()
-                raise
-            self._waiting.popleft()
-        return self._records_limit - self._records
-
-    def spend(self, records: int, size: int) -> None:
-        """Deduct a batch from the credit."""
-        self._records += records
-        self._bytes += size
-        self._wake_next()
-
-    def _wake_next(self) -> None:
-        if self._waiting and self._open() and not self._waiting[0].done():
-            self._waiting[0].set_result(None)
-
-    def _open(self) -> bool:
-        return self._records < self._records_limit and self._bytes < self._bytes_limit
-
-
 class PartitionStream:
     """One open partition."""
 
     def __init__(
-        self, source: Source, name: str, resume: bytes, credit: Credit, write: Write
+        self,
+        source: Source,
+        name: str,
+        resume: bytes,
+        credit: Credit,
+        write: Write,
+        *,
+        table_output: int = 0,
+        plan: tables_pb2.CutPlan | None = None,
     ) -> None:
         self.name = name
         self.position = resume
@@ -152,6 +108,7 @@ class PartitionStream:
         self._linger: asyncio.TimerHandle | None = None
         self._ready = asyncio.Event()
         self._room = asyncio.Event()
+        self._tables = TableQueue(source, self._run, self._sent_some, table_output, plan, resume)
         self._exhausted = False
         self._unfit_said = False
         self._writing = False
@@ -214,6 +171,7 @@ class PartitionStream:
                 await self._read_on(context)
             if self._stopping:
                 return
+            self._tables.cutter.end()
             self._final = source_pb2.ReadResponse(finished=source_pb2.Finished(partition=self.name))
         except handler_errors(self._interrupted) as error:
             self._final = self._failed(error)
@@ -222,6 +180,8 @@ class PartitionStream:
     async def _read_on(self, context: Context) -> None:
         """Run a generator from after the last record until it returns."""
         run, stable = self._run, self._source.stable_offsets
+        has_columns = bool(self._source.key or self._source.event_time)
+        is_direct = stable and not (has_columns or self._tables.cutter.expects_tables)
         position = self._after(run.last if run.last >= 0 else self._last_mark)
         resume = self._source.positions.decode(position) if position else None
         if stable and isinstance(resume, int):
@@ -230,24 +190,41 @@ class PartitionStream:
         async with aclosing(self._source.open(self.name, resume, context)) as generator:
             async for yielded in generator:
                 item = yielded
-                if type(item) is tuple and len(item) == 2 and type(item[0]) is dict:
+                if (
+                    type(item) is tuple
+                    and len(item) == 2
+                    and type(item[0]) is dict
+                    and not has_columns
+                ):
                     item = (with_payload(item[0]), item[1])
-                taken = run.take(item) if stable else NOT_TAKEN
+                taken = run.take(item) if is_direct else NOT_TAKEN
                 if taken == TAKEN:
                     continue
-                if taken == NOT_TAKEN:
-                    self._take(item)
+                if taken == NOT_TAKEN and not self._take(item):
+                    await self._take_table(item)
+                    is_direct = stable and not (has_columns or self._tables.cutter.expects_tables)
                 if run.count == 1:
                     self._wake_sender()
                 if share.due():
                     self._ready.set()
                     await share.give()
                 while run.full and not self._stopping:
-                    self._ready.set()
-                    self._room.clear()
-                    await self._room.wait()
+                    await self._sent_some()
                 if self._stopping:
                     return
+
+    async def _sent_some(self) -> None:
+        """Wake the sender, and wait until it has taken a batch."""
+        self._ready.set()
+        self._room.clear()
+        await self._room.wait()
+
+    async def _take_table(self, item: Any) -> None:
+        value, position = item
+        if type(position) is LogOffset:
+            self._tracker().follow(position)
+        await self._tables.put(value, position, self._unsent)
+        self._ready.set()
 
     def _resume_offset(self, offset: int) -> int:
         """Return `resume`, with its log if the source may have one."""
@@ -267,19 +244,27 @@ class PartitionStream:
         if (
             start == (run.last + 1 if run.last >= 0 else self._resumed_at)
             and end.offset >= start > 0
+            and not self._tables.cutter.expects_tables
         ):
             run.last = end.offset - 1
             self._tracker().skip(end)
             self._ready.set()
 
-    def _take(self, item: object) -> None:
+    def _take(self, item: object) -> bool:
+        """Add a single record to the run. Return False if the item is a table."""
         if not isinstance(item, tuple) or len(item) != 2:
             raise TypeError(f"a source must yield (value, position) pairs, not {depicted(item)}")
         value, position = item
-        run = self._run
+        if holds_table(value):
+            return False
+        run, source = self._run, self._source
         mark = self._last_mark = self._mark(position)
+        if self._tables.cutter.expects_tables:
+            self._tables.cutter.record(run.last)
         count, size = run.count, run.size
         try:
+            if source.key or source.event_time:
+                value = with_row_fields(value, source)
             if isinstance(value, Record):
                 added = run.add(encode(value.value), other_fields(value))
             else:
@@ -288,8 +273,9 @@ class PartitionStream:
                 run.cut_back(count, size)
                 run.add_unsent(self._too_large(value, position, added))
         except CodecError as error:
-            run.add_unsent(self._unfit(value, position, error))
+            run.add_unsent(self._unsent(position, kind_of(error)[1], depicted(value)))
         run.marks.append(mark)
+        return True
 
     def _offset(self, position: object) -> int:
         offset = checked_offset(int(position) if type(position) is LogOffset else position)
@@ -308,10 +294,10 @@ class PartitionStream:
         named.sha256 = hashlib.sha256(to_wire(value).payload).digest()
         return named
 
-    def _unfit(self, value: object, position: object, error: CodecError) -> source_pb2.Oversize:
+    def _unsent(self, position: object, reason: str, detail: str) -> source_pb2.Oversize:
         named = self._named(position)
-        named.reason = kind_of(error)[1]
-        named.detail = valid_text(depicted(value))
+        named.reason = valid_text(reason)
+        named.detail = valid_text(detail)
         if not self._unfit_said:
             self._unfit_said = True
             _log.warning(
@@ -349,31 +335,42 @@ class PartitionStream:
         while not self._stopping and not (self._exhausted and self._has_sent_all()):
             await self._ready.wait()
             self._ready.clear()
-            while run.count and not self._stopping:
+            while (run.count or self._tables.cut) and not self._stopping:
+                if self._tables.cut:
+                    await self._credit.available()
+                    parts, rest, size = self._tables.take()
+                    self._credit.spend(len(rest.offsets), size)
+                    batch = self._message(parts, rest)
+                    await self._send_batch(batch, rest.first_offset, rest.offsets[-1])
+                    continue
                 self._adapt()
                 credit = await self._credit.available()
                 parts, marks, size = run.cut(credit, FRAME_BYTES_MAX)
                 self._credit.spend(len(marks), size)
-                if not self.has_sent:
-                    _troubles.get(self._source, {}).pop(self.name, None)
-                    self._compare_with_resume(marks[0])
-                self._room.set()
-                self._writing = True
-                batch = self._batch(parts, marks)
-                if self._logs and (identity := self._logs.new_identity(marks[-1])) is not None:
-                    await self._write(self._progress(Progress(0, identity)))
-                await self._write(batch)
-                self._writing = False
-                self.position = self._after(marks[-1])
-                self.has_sent = True
-                self._last_sent_at = asyncio.get_running_loop().time()
+                await self._send_batch(self._batch(parts, marks), marks[0], marks[-1])
             if self._logs and not self._stopping and (gap_end := self._logs.take_gap()):
                 self._writing = True
                 await self._write(self._progress(gap_end))
                 self._writing = False
 
+    async def _send_batch(self, batch: bytes, first: Any, last: Any) -> None:
+        """Send a serialized batch, given the marks of its first and last rows."""
+        if not self.has_sent:
+            _troubles.get(self._source, {}).pop(self.name, None)
+            self._compare_with_resume(first)
+        self._room.set()
+        self._writing = True
+        if self._logs and (identity := self._logs.new_identity(last)) is not None:
+            await self._write(self._progress(Progress(0, identity)))
+        await self._write(batch)
+        self._writing = False
+        self.position = self._after(last)
+        self.has_sent = True
+        self._last_sent_at = asyncio.get_running_loop().time()
+
     def _has_sent_all(self) -> bool:
-        return not self._run.count and (self._logs is None or self._logs.gap_end is None)
+        is_empty = not (self._run.count or self._tables.cut)
+        return is_empty and (self._logs is None or self._logs.gap_end is None)
 
     def _progress(self, progress: Progress) -> bytes:
         message = source_pb2.LogProgress(
@@ -419,6 +416,9 @@ class PartitionStream:
             self._run.unsent -= len(rest.oversize)
             parts, marks = sent, of_sent
         (rest.offsets if self._source.stable_offsets else rest.positions).extend(marks)
+        return self._message(parts, rest)
+
+    def _message(self, parts: list[Any], rest: closed_pb2.ClosedSourceBatch) -> bytes:
         batch = b"".join([self._partition, *parts, rest.SerializeToString()])
         return b"".join((b"\x0a", varint(len(batch)), batch))
 

@@ -14,8 +14,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from itertools import islice
 from typing import Any
 
+from conveyor_sdk._runtime.sources.credit import Credit
 from conveyor_sdk._runtime.sources.partition_stream import (
-    Credit,
     PartitionStream,
     Write,
     failure_of,
@@ -26,7 +26,7 @@ from conveyor_sdk.handlers.calls.failures import handler_errors, kind_of
 from conveyor_sdk.handlers.sources import Source
 from conveyor_sdk.positions.log_offsets import LOG_MARKER
 from conveyor_sdk.process.cancellation import cancellations
-from conveyor_sdk.wire import record_pb2, source_pb2
+from conveyor_sdk.wire import record_pb2, source_pb2, tables_pb2
 
 STOP_WITHIN_S = 10.0
 """How long a generator's `finally` blocks may take when its partition is revoked."""
@@ -77,6 +77,7 @@ class SourceStream:
         self._told: dict[str, bytes] = {}
         self._told_more = asyncio.Event()
         self._leaving = False
+        self._table_output: int = tables_pb2.TABLE_OUTPUT_UNSPECIFIED
 
     async def run(self, requests: AsyncIterator[source_pb2.ReadRequest]) -> None:
         """Serve until the stream closes or this is cancelled. No write is left in progress."""
@@ -118,6 +119,8 @@ class SourceStream:
         return told >= position if self._source.stable_offsets else told == position
 
     async def _handle(self, request: source_pb2.ReadRequest, group: asyncio.TaskGroup) -> None:
+        if request.HasField("call"):
+            self._table_output = request.call.table_output
         match request.WhichOneof("message"):
             case "open":
                 if not self._leaving:
@@ -151,7 +154,15 @@ class SourceStream:
         resume = b"" if request.from_start else request.resume
         if resume and request.log_identity:
             resume += LOG_MARKER + request.log_identity
-        partition = PartitionStream(self._source, name, resume, self._credit, self._write)
+        partition = PartitionStream(
+            self._source,
+            name,
+            resume,
+            self._credit,
+            self._write,
+            table_output=self._table_output,
+            plan=request.cut_plan,
+        )
         task = group.create_task(partition.run(self._context))
         self._open[name] = (partition, task)
         task.add_done_callback(lambda done: self._forget(name, done))
