@@ -139,6 +139,22 @@ async def test_older_routers_record_a_source_without_partitions_as_unhealthy(
         assert (record.no_partitions, record.health, record.database) == (level > 2, health, "db-a")
 
 
+async def test_a_service_accepts_no_tables_until_all_routers_can_store_cuts(
+    three: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("conveyor_router.gated_log.FRESH_S", -1.0)
+    store = three.local("a", "sink", "store")
+    store.description.accepts_tables = True
+    request = sidecar_pb2.RegisterSidecarRequest(
+        sidecar_id="a", boot_id="b", endpoint="a:9091", services=[store]
+    )
+    for level in (2, levels.NEWEST):
+        monkeypatch.setattr(levels, "NEWEST", level)
+        assert (await three.sidecars.register_sidecar(request)).incomplete == (level == 2)
+        (record,) = (await three.leader.state()).services.values()
+        assert record.accepts_tables == (level > 2)
+
+
 async def test_a_router_that_was_never_heard_knows_what_the_state_has(
     three: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

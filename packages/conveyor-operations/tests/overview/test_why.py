@@ -86,6 +86,11 @@ BLOCKED = {"read->parse": (1, 1, 1), "parse->store": (1, 1, 1)}
             "source read-service of stage read cannot read: partition a: no route",
         ),
         (
+            status_of({"read": {**FULL, "cut_wait_ms": 12_000}}),
+            "read",
+            "stage read has waited 12s for the routers to commit the boundaries of its tables",
+        ),
+        (
             status_of({"store": {**FULL, "calls_open": 1, "oldest_call_ms": 12_000}}, BLOCKED),
             "store",
             "is slow: it has not responded to a call for 12s",
@@ -112,6 +117,7 @@ BLOCKED = {"read->parse": (1, 1, 1), "parse->store": (1, 1, 1)}
         "secret",
         "secret-of-source",
         "unread",
+        "cuts",
         "slow-call",
         "dead-letters",
         "no-peer",

@@ -764,6 +764,7 @@ class PipelineSummary(_message.Message):
     INCARNATION_FIELD_NUMBER: _builtins.int
     PAUSED_FOR_FIELD_NUMBER: _builtins.int
     STORAGE_IDS_FIELD_NUMBER: _builtins.int
+    TABLE_STAGES_FIELD_NUMBER: _builtins.int
     enabled: _builtins.bool
     phase: _builtins.str
     reason: _builtins.str
@@ -779,6 +780,10 @@ class PipelineSummary(_message.Message):
     def storage_ids(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """As in TablePipeline."""
 
+    @_builtins.property
+    def table_stages(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """As in TablePipeline."""
+
     def __init__(
         self,
         *,
@@ -789,10 +794,11 @@ class PipelineSummary(_message.Message):
         incarnation: _builtins.int = ...,
         paused_for: _builtins.str = ...,
         storage_ids: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        table_stages: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["changed_at", b"changed_at"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed_at", b"changed_at", "enabled", b"enabled", "incarnation", b"incarnation", "paused_for", b"paused_for", "phase", b"phase", "reason", b"reason", "storage_ids", b"storage_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed_at", b"changed_at", "enabled", b"enabled", "incarnation", b"incarnation", "paused_for", b"paused_for", "phase", b"phase", "reason", b"reason", "storage_ids", b"storage_ids", "table_stages", b"table_stages"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -336,7 +336,8 @@ async def _header(
     document = switched(await document_now(client, ref), enabled=True)
     found = await positions_of(client, ref, status)
     positions = [one for some in found.values() for one in some]
-    stages = reached(Pipeline.of(document), positions, status.summary.storage_ids)
+    summary = status.summary
+    stages = reached(Pipeline.of(document), positions, summary.storage_ids, summary.table_stages)
     del document["spec"]["enabled"]
     header = Header(
         pipeline=str(ref),

@@ -35,6 +35,8 @@ from conveyor_operations.overview.watermarks import holder
 
 SLOW_CALL_MS = 1_000
 """A call to a service is reported as slow after this time."""
+CUT_WAIT_MS = 2_000
+"""A table that waits this long for the commit of its cut is reported."""
 OLD_MS = 10_000
 """An unacknowledged record is reported as old after this time."""
 STUCK_MS = 10_000
@@ -283,10 +285,17 @@ def explain_outage(view: ClusterView) -> Explanation:
                 "acknowledged records wait for their positions to be committed",
             )
         )
+    held = [
+        f"{status.pipeline}: {cause.sentence}"
+        for status in view.pipelines
+        for cause in filter(None, map(_uncut, status.stages))
+    ]
+    evidence += held
     if view.unable_to_write or view.suspects:
         evidence.append(view.remedy)
+    flow = "sources of tables wait," if held else "records keep flowing, but"
     return Explanation(
-        f"{view.hindrance}: records keep flowing, but positions cannot be committed, and the work "
+        f"{view.hindrance}: {flow} positions cannot be committed, and the work "
         "of a failed sidecar cannot be reassigned",
         tuple(evidence),
         culprit="routers",
@@ -345,7 +354,7 @@ def _own(stage: StageStatus, graph: _Graph) -> list[Cause]:
         return [unmet]
     stuck = _stuck(stage, graph)
     symptoms = [stuck] if stuck is not None else [_retries(stage), _slow_call(stage)]
-    found = [_disconnected(stage), _unread(stage), _letters(stage), *symptoms]
+    found = [_disconnected(stage), _unread(stage), _uncut(stage), _letters(stage), *symptoms]
     own = [finding for finding in found if finding is not None]
     if own or graph.is_victim(stage.stage):
         return own
@@ -554,6 +563,22 @@ def _unread(stage: StageStatus) -> Cause | None:
             f"{counted(count(total.unread), 'partition')} cannot be read; "
             "the sidecar keeps retrying",
             "if the records at their positions no longer exist, skip them with `conveyor seek`",
+        ),
+        blocks=True,
+    )
+
+
+def _uncut(stage: StageStatus) -> Cause | None:
+    """Detect a source whose tables wait for the routers."""
+    if stage.total.cut_wait_ms < CUT_WAIT_MS:
+        return None
+    return Cause(
+        stage.stage,
+        f"stage {stage.stage} has waited {age(stage.total.cut_wait_ms / 1_000)} for the routers "
+        "to commit the boundaries of its tables",
+        (
+            "a table is sent only after that commit, so that a replay repeats it exactly",
+            "check that the routers have a leader and that the source's sidecar can reach it",
         ),
         blocks=True,
     )

@@ -43,6 +43,7 @@ def summary_message(record: PipelineRecord) -> wire.PipelineSummary:
         incarnation=record.created_ms,
         paused_for=_paused_for(record),
         storage_ids=storage_ids_in_use(record),
+        table_stages=record.table_stages,
     )
 
 

@@ -71,7 +71,7 @@ _MOMENTARY = (
     "uncommitted",
     "unread",
 )
-_OLDEST = ("oldest_open_ms", "oldest_call_ms", "stalled_ms")
+_OLDEST = ("oldest_open_ms", "oldest_call_ms", "stalled_ms", "cut_wait_ms")
 _StageKey = tuple[str, str]
 
 

@@ -96,6 +96,7 @@ class OpenRecords:
             reassigned. For other stages, the numbers of leaving instances with nothing in flight.
         unread: The number of source partitions that the service currently cannot read.
         problem: Why one of those partitions cannot be read.
+        cut_since_ms: When the oldest table that waits for the commit of its cut was read.
     """
 
     records: int = 0
@@ -112,6 +113,7 @@ class OpenRecords:
     unread: int = 0
     problem: str = ""
     stalled_since_ms: int | None = None
+    cut_since_ms: int | None = None
 
     def add(self, other: OpenRecords) -> None:
         """Add another instance's values to these."""
@@ -125,6 +127,7 @@ class OpenRecords:
         self.calls += other.calls
         self.call_since_ms = earliest([self.call_since_ms, other.call_since_ms])
         self.stalled_since_ms = earliest([self.stalled_since_ms, other.stalled_since_ms])
+        self.cut_since_ms = earliest([self.cut_since_ms, other.cut_since_ms])
         self.deserted += other.deserted
         self.released += other.released
         self.unread += other.unread

@@ -36,8 +36,12 @@ class HeldTables:
 
     @property
     def since_ms(self) -> int | None:
-        """When the oldest held batch was read, or None if there is none."""
-        return min((cuts.held[0].since_ms for cuts in self._waiting.values()), default=None)
+        """When the oldest batch that waits for the routers was read, or None if none does.
+
+        A table that waits because its plan is full waits for the consumers instead.
+        """
+        waiting = self._waiting.items()
+        return min((cuts.held[0].since_ms for one, cuts in waiting if one.plan_due), default=None)
 
     def submit(self, partition: Partition, batch: Batch, send: Callable[[], None]) -> None:
         """Plan a batch's cut, and call `send` once the committed plan covers it."""

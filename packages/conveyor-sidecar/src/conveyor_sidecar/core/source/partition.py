@@ -43,6 +43,7 @@ class Reading(PendingAck):
     Attributes:
         partition: The partition that it was read from.
         records: The number of its records, including tombstones.
+        more_rows: How many more rows than records it has, if its records are tables.
         size: The size of their bodies.
         end_ordinal: The first ordinal after the batch.
         end_position: The position at which reading resumes after the batch.
@@ -55,6 +56,7 @@ class Reading(PendingAck):
         "end_ordinal",
         "end_position",
         "event_time_us",
+        "more_rows",
         "partition",
         "push",
         "records",
@@ -73,6 +75,7 @@ class Reading(PendingAck):
         self.end_position = end_position
         self.since_ms = 0
         self.push = 0
+        self.more_rows = 0
         self.event_time_us: int | None = None
 
     def on_end(self) -> None:

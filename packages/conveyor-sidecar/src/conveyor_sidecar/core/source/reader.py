@@ -144,6 +144,9 @@ class Reader:
         """The records that were read and are not yet acknowledged."""
         custody = self._custody
         found = OpenRecords(custody.records, custody.bytes, custody.since_ms)
+        if self._tables.used:
+            found.records += sum([reading.more_rows for reading in custody.readings])
+            found.cut_since_ms = self._tables.since_ms
         found.uncommitted = custody.uncommitted
         found.released = [partition.key.partition for partition in self._released]
         if self._failed:
@@ -404,7 +407,9 @@ class Reader:
         reading.since_ms, reading.push = self._context.now_ms, event.push
         reading.event_time_us = event.event_time_us
         self._context.budget.records += total
-        self._counters.read += total if batch.cut is None else batch.cut.rows
+        if batch.cut is not None:
+            reading.more_rows = batch.cut.rows - total
+        self._counters.read += total + reading.more_rows
         self.watermark.changed[partition] = None
         if has_cuts:
             self._tables.submit(partition, batch, partial(self._send, batch, reading))
