@@ -133,6 +133,7 @@ class SimSidecar:
                     process=self.name,
                     transactional=self._scenario.stable_offsets,
                     commit_marks=self._scenario.commit_marks,
+                    accepts_tables=self._scenario.tables,
                 )
             )
 
