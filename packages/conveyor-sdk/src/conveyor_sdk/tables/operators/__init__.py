@@ -1,0 +1,1 @@
+"""Declared operators that compute on columns: `aggregate`, `deduplicate` and `join`."""
