@@ -21,6 +21,7 @@ T = TypeVar("T")
 
 PAYLOAD_BYTES_MAX = RECORD_BYTES_MAX - 8
 """The largest payload that fits in a record, allowing for the field's tag and length."""
+_type = type  # `Record` has a parameter of this name.
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
 
@@ -87,24 +88,13 @@ class Record(Generic[T]):
             except CodecError:
                 if not in_source.get():
                     raise
-        _set_value(self, value)
-        _set_key(self, key)
-        _set_type(self, type or "")
-        _set_headers(self, headers or {})
-        _set_event_time(self, event_time)
-        _set_route(self, route or "")
+        native.record_slots.fill(
+            self, value, key, type or "", headers or {}, event_time, route or ""
+        )
 
     def to(self, stage: str) -> Record[T]:
         """Return a copy of the record that is routed only to the downstream stage `stage`."""
         return replace(self, route=stage)
-
-
-# The class is frozen. Its slots' own setters are twice as fast as `object.__setattr__`.
-_set_value, _set_key, _set_type, _set_headers, _set_event_time, _set_route = (
-    vars(Record)[name].__set__
-    for name in ("value", "key", "type", "headers", "event_time", "route")
-)
-_type = type
 
 
 def to_wire(value: object) -> record_pb2.Record:
@@ -127,12 +117,11 @@ def other_fields(record: Record[Any]) -> bytes:
     Raises:
         CodecError: The metadata is invalid.
     """
-    if record.key == b"" and not (record.type or record.headers or record.event_time):
+    key, kind, headers, event_time = record.key, record.type, record.headers, record.event_time
+    if key == b"" and not (kind or headers or event_time):
         return b""
     if native.COMPILED and (
-        fields := native.record_fields.serialized(
-            record.key, record.type, record.headers, record.event_time
-        )
+        fields := native.record_fields.serialized(key, kind, headers, event_time)
     ):
         return fields
     return _metadata(record).SerializeToString()
@@ -148,19 +137,15 @@ def records_of(
     fields = native.record_fields.parsed(others) if native.COMPILED else None
     if (others and fields is None) or (values := decode_all(codec, payloads)) is None:
         return None
-    return list(map(_assembled, values, fields) if fields else map(Record, values))
+    if fields:
+        return native.record_slots.assembled(Record, values, fields)
+    return list(map(Record, values))
 
 
 def _assembled(value: object, fields: Fields) -> Record[object]:
     """Build a `Record` from metadata that its sender has validated."""
     record: Record[object] = object.__new__(Record)
-    key, kind, headers, event_time = fields
-    _set_value(record, value)
-    _set_key(record, key)
-    _set_type(record, kind)
-    _set_headers(record, headers)
-    _set_event_time(record, event_time)
-    _set_route(record, "")
+    native.record_slots.fill(record, value, *fields, "")
     return record
 
 

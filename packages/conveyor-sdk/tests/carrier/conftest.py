@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from conveyor_sdk.carrier import loops, native, payloads, record_fields, record_run
+from conveyor_sdk.carrier import loops, native, payloads, record_fields, record_run, record_slots
 
 
 @pytest.fixture(scope="module", params=["plain Python", "compiled", "interpreted"])
@@ -21,5 +21,6 @@ def each_kind_of_loops(request: pytest.FixtureRequest) -> Iterator[None]:
             patch.setattr(native, "record_fields", record_fields)
         if request.param != "compiled":
             patch.setattr(native, "record_run", record_run)
+            patch.setattr(native, "record_slots", record_slots)
         patch.setattr(native, "COMPILED", request.param != "plain Python")
         yield

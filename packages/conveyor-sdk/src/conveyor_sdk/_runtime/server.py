@@ -12,6 +12,7 @@ callers must present that token (`local_token.py`).
 from __future__ import annotations
 
 import asyncio
+import gc
 import logging
 import os
 import sys
@@ -331,6 +332,7 @@ def run(
             handlers=[standard_error_handler()],
         )
     keep_freed_memory()
+    gc.freeze()  # Batches of records cause full collections, which need not visit the modules.
     try:
         ports = candidate_ports(os.environ) if port is None else [port]
         whole = Group(services or declared_services(), host, ports)

@@ -2,7 +2,7 @@
 
 The compiled loops (`loops.py`) are used if the installed wheel has them, unless `CONVEYOR_NATIVE`
 is `false`. Everything also works without them, because callers check `COMPILED` first. `record_run`
-is used in both cases.
+and `record_slots` are used in both cases.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import contextlib
 import os
 from typing import TYPE_CHECKING
 
-from conveyor_sdk.carrier import loops, payloads, record_fields, record_run
+from conveyor_sdk.carrier import loops, payloads, record_fields, record_run, record_slots
 
 __all__ = [
     "COMPILED",
@@ -21,6 +21,7 @@ __all__ = [
     "payloads",
     "record_fields",
     "record_run",
+    "record_slots",
 ]
 
 VARIABLE = "CONVEYOR_NATIVE"
@@ -38,6 +39,8 @@ if not TYPE_CHECKING and os.environ.get(VARIABLE, "").lower() not in {"false", "
         from conveyor_sdk.carrier import _record_run as record_run
     with contextlib.suppress(ImportError):
         from conveyor_sdk.carrier import _record_fields as record_fields
+    with contextlib.suppress(ImportError):
+        from conveyor_sdk.carrier import _record_slots as record_slots
 
 
 def description() -> str:

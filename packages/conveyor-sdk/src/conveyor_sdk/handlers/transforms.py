@@ -280,6 +280,7 @@ class Transform(CalledService):
         full, shape, function = False, self.shape, self.handler
         yields = shape in (Shape.GENERATOR, Shape.ASYNC_GENERATOR)
         is_plain, common = shape is Shape.PLAIN, arguments.of_all
+        is_generator = shape is Shape.GENERATOR  # Looking up an enum member is slow.
         for index, value in zip(values.indexes, values.values, strict=True):
             arguments.place = index
             if full:
@@ -294,11 +295,11 @@ class Transform(CalledService):
                 result = function(value, **(arguments.of((index,)) if common is None else common))
                 if is_plain:
                     outputs.add(index, result)
-                elif shape is Shape.COROUTINE:
-                    outputs.add(index, await result)
-                elif shape is Shape.GENERATOR:
+                elif is_generator:
                     for one in result:
                         outputs.add(index, one)
+                elif not yields:
+                    outputs.add(index, await result)
                 else:
                     await _add_all(index, result, outputs)
             except AnswerFull:

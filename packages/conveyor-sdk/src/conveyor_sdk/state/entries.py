@@ -144,7 +144,8 @@ class Entries:
         spot = entry.key, entry.start
         self._known[spot] = entry
         self._unsaved.add(spot)
-        self._lasts_until(entry.end)
+        if self._taken_until is not None and entry.end <= self._taken_until:
+            self._taken_until = entry.end - 1
 
     def put_all(self, entries: Sequence[Entry]) -> None:
         """Like `put`, for several entries with the same end time."""

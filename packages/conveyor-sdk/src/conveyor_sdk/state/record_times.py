@@ -39,7 +39,7 @@ class RecordTimes:
         if native.COMPILED:
             return native.record_fields.moment(self._others[place])
         moment = self.moment()
-        return moment if moment is not None and _EARLIEST <= moment <= _LATEST else None
+        return moment if moment is not None and is_time(moment) else None
 
     def moment(self) -> int | None:
         """Return the current record's event time, or the batch's latest. None if there is none."""
@@ -49,6 +49,11 @@ class RecordTimes:
             moments = [one for one in map(_moment_in, others) if one is not None]
             self._known[place] = max(moments, default=None)
         return self._known[place]
+
+
+def is_time(moment: int) -> bool:
+    """Return whether a `datetime` can represent these microseconds of Unix time."""
+    return _EARLIEST <= moment <= _LATEST
 
 
 def _moment_in(fields: bytes) -> int | None:

@@ -44,7 +44,7 @@ class AnyKeyEntries(Entries):
     def at(self, key: str, start: int) -> Entry | None:
         """See `Entries`."""
         if type(key) is str and len(key) <= SHORT_KEY:
-            return Entries.at(self, key, start)
+            return self._known.get((key, start)) or Entries.at(self, key, start)
         found = Entries.at(self, self._stored_key(key), start)
         return found and _unwrapped(found)
 

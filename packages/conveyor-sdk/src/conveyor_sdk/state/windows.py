@@ -113,6 +113,8 @@ class Windows(EndedEntries):
         """
         super().__init__(entries, closed_until, source)
         self._kind = kind
+        self._texts: dict[Hashable, str] = {}
+        """The texts of the byte keys that this call has used."""
 
     def of(self, key: Hashable, time: datetime | None) -> list[Window]:
         """Return the open windows of a key that contain a time, in order.
@@ -151,7 +153,11 @@ class Windows(EndedEntries):
         """
         if self._until is not None and end <= self._until:
             return None
-        text = text or key_text(key)
+        if not text:
+            if type(key) is not bytes:
+                text = key_text(key)
+            elif not (text := self._texts.get(key, "")):
+                text = self._texts[key] = key_text(key)
         known = self._entries.at(text, start)
         value = None if known is None else self._type.parsed(known.value, text)
         return Window(self._entries, key, text, (start, end), value, self._type)
@@ -170,6 +176,9 @@ class Windows(EndedEntries):
                 required to aggregate across keys, such as the highest count of each hour. Set
                 `event_time` on such an output.
         """
+        until = self._until
+        if self._gives_out and (until is None or self._entries.has_taken(until)):
+            return []
         taken = self._take(most, together=together)
         if not taken:
             return []

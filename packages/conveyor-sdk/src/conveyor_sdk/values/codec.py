@@ -40,6 +40,8 @@ def encode(value: object) -> bytes:
     if type(value) is bytes:
         return value
     try:
+        if type(value) is dict:
+            return json_text.dumps(value)
         if isinstance(value, str):
             return value.encode()
         if isinstance(value, _BYTES_TYPES):

@@ -12,6 +12,7 @@ import functools
 import json
 import math
 from collections.abc import Callable, Sequence
+from datetime import date, datetime
 from decimal import Decimal
 from typing import Any
 from uuid import UUID
@@ -25,6 +26,7 @@ except ImportError:  # orjson has no wheel for this platform.
     orjson = None  # type: ignore[assignment]
 
 _SCALARS = frozenset({str, int, bool, type(None), UUID})
+_DATED = frozenset({str, int, bool, type(None), date, datetime})
 _ZEROS_FOR_DIGITS = bytes(48 if chr(byte).isdigit() else byte for byte in range(128)) + bytes(128)
 _LONG_NUMBER = b"0" * 19
 
@@ -51,7 +53,8 @@ def dumps(value: object) -> bytes:
         try:
             text = orjson.dumps(value, None, _OPTIONS)
         except (TypeError, ValueError, RecursionError):
-            pass
+            if type(value) is dict and (row := _dated_row(value)) is not None:
+                return row
         else:
             if text.find(b"null") < 0 or _is_finite(value):
                 # Copy the result, because orjson over-allocates by 4 KiB or more.
@@ -60,6 +63,19 @@ def dumps(value: object) -> bytes:
         return _encode(value).encode()
     except TypeError:  # A key may need its JSON form, and the encoder has no hook for keys.
         return _encode(with_text_keys(value)).encode()
+
+
+def _dated_row(row: dict[Any, Any]) -> bytes | None:
+    """Encode a flat dictionary with times, such as a window's result; None if it is anything else.
+
+    Floats are excluded, because the standard library writes their exponents differently.
+    """
+    if not _DATED.issuperset(map(type, row.values())):
+        return None
+    try:
+        return b"".join((orjson.dumps(row, form_of, _OPTIONS), b""))
+    except TypeError:
+        return None
 
 
 def loads(text: bytes) -> object:

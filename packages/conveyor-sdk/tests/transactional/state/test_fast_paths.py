@@ -15,12 +15,20 @@ import pytest
 
 from conveyor_sdk import Record, transform
 from conveyor_sdk.carrier import native
+from conveyor_sdk.clock import TICK
 from conveyor_sdk.destinations import SqliteDatabase
+from conveyor_sdk.handlers.calls.record_requests import TransformRequest
+from conveyor_sdk.handlers.transactional.item_outputs import ItemOutputs
+from conveyor_sdk.record import other_fields
 from conveyor_sdk.state import State, tumbling
+from conveyor_sdk.state.backends.state_table import Entry
 from conveyor_sdk.state.backends.state_text import value_of
+from conveyor_sdk.state.emissions import Emissions, Item
 from conveyor_sdk.state.value_types import DeclaredType
 from conveyor_sdk.testing import run_pipeline, source_of
+from conveyor_sdk.values import json_text
 from conveyor_sdk.values.typed_values import maker_for
+from conveyor_sdk.wire import record_pb2
 
 
 class Level(enum.IntEnum):
@@ -70,6 +78,35 @@ def test_a_fixed_tuple_converts_each_item_as_its_own_type_does() -> None:
         items = [chance.choice(ITEMS[one][:3] + [1] * (one is not bool)) for one in kinds]
         expected = tuple(maker_for(one)(item) for one, item in zip(kinds, items, strict=True))
         assert repr(make(items)) == repr(expected)
+
+
+def test_a_row_with_times_is_encoded_as_by_the_standard_library() -> None:
+    chance, time = random.Random(1), datetime(2020, 1, 1, microsecond=5, tzinfo=UTC)
+    items = [*(one for some in ITEMS.values() for one in some), time.date(), '\0\b\x7f\u2028"/']
+    for _ in range(1_000):
+        row = {chance.choice(["a", "ü", 1, time]): chance.choice(items) for _ in range(2)}
+        row["time"] = chance.choice([time, time.replace(microsecond=0, tzinfo=None)])
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(json_text, "orjson", None)
+            expected = outcome(json_text.dumps, row)
+        assert outcome(json_text.dumps, row) == expected
+
+
+@pytest.mark.skipif(not native.COMPILED, reason="the loops are not compiled here")
+def test_the_output_of_a_window_inherits_the_same_fields(monkeypatch: pytest.MonkeyPatch) -> None:
+    chance = random.Random(1)
+    for _ in range(300):
+        kind, headers = chance.choice(["", "sale", TICK]), chance.choice([None, None, {"a": "b"}])
+        fields = other_fields(Record(1, chance.choice(["", "k"]), kind, headers))
+        request = TransformRequest(record_pb2.Call(), [b"1"], [fields], b"", 0, ())
+        outputs = ItemOutputs(request, Emissions(), has_record=True)
+        key = chance.choice([None, "", "ü", b"\xff", (1, "a")])
+        moment = chance.choice([0, -1, 2**62, chance.randrange(-(2**55), 2**57)])
+        item, found = Item("window", "w", Entry("", 0, 0, ""), key, moment), set()
+        for compiled in (True, False):
+            monkeypatch.setattr(native, "COMPILED", compiled)
+            found.add(outcome(outputs._inherited, 0, item))
+        assert len(found) == 1
 
 
 @pytest.mark.parametrize("compiled", sorted({False, native.COMPILED}))

@@ -381,9 +381,9 @@ def _amended(request: TransformRequest, handled: Handled, amended: Mapping[int, 
 
 def _ends(request: TransformRequest, places: Sequence[int]) -> Mapping[int, bytes]:
     """Return the end-of-input records by index, with the fields that their outputs inherit."""
-    if not request.others:
-        return {}
     others = request.others
+    if _END not in b"".join(others):
+        return {}
     found = (
         (place, without_end_of_input(others[place])) for place in places if _END in others[place]
     )

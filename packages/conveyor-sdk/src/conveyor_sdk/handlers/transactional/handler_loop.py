@@ -16,7 +16,7 @@ import asyncio
 import inspect
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -40,27 +40,29 @@ def leaving_no_tasks(function: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap an async function or generator so that its tasks are cancelled when it ends."""
 
     async def awaited(value: object, **given: object) -> object:
-        async with _own_tasks():
+        before = asyncio.all_tasks()
+        try:
             return await function(value, **given)
+        finally:
+            await _cancel_all_but(before)
 
     async def iterated(value: object, **given: object) -> AsyncIterator[object]:
-        async with _own_tasks(), aclosing(function(value, **given)) as results:
-            async for result in results:
-                yield result
+        before = asyncio.all_tasks()
+        try:
+            async with aclosing(function(value, **given)) as results:
+                async for result in results:
+                    yield result
+        finally:
+            await _cancel_all_but(before)
 
     return iterated if inspect.isasyncgenfunction(function) else awaited
 
 
-@asynccontextmanager
-async def _own_tasks() -> AsyncIterator[None]:
-    before = asyncio.all_tasks()
-    try:
-        yield
-    finally:
-        while left := asyncio.all_tasks() - before:
-            for task in left:
-                task.cancel()
-            await asyncio.wait(left)
+async def _cancel_all_but(before: set[asyncio.Task[Any]]) -> None:
+    while left := asyncio.all_tasks() - before:
+        for task in left:
+            task.cancel()
+        await asyncio.wait(left)
 
 
 def _close(loop: asyncio.AbstractEventLoop) -> None:

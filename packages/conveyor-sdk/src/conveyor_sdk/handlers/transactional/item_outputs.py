@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
+from conveyor_sdk.carrier import native
 from conveyor_sdk.clock import TICK
 from conveyor_sdk.handlers.calls.record_requests import TransformRequest
 from conveyor_sdk.handlers.transforms import Outputs
 from conveyor_sdk.record import Record
 from conveyor_sdk.state.backends.state_text import key_text
 from conveyor_sdk.state.emissions import Emissions, Item
+from conveyor_sdk.state.record_times import is_time
 from conveyor_sdk.state.window_kinds import time_of
 from conveyor_sdk.wire import record_pb2
 
@@ -67,7 +69,14 @@ class ItemOutputs(Outputs):
     def _inherited(self, parent: int, item: Item) -> bytes:
         """Return the fields of a plain output: type and headers are those of the input."""
         others = self._request.others
-        record = record_pb2.Record.FromString(others[parent] if others else b"")
+        fields = others[parent] if others else b""
+        if native.COMPILED and (parsed := native.record_fields.parsed([fields])):
+            _, kind, headers, _ = parsed[0]
+            if not headers and kind != TICK and is_time(item.moment):
+                key, time = record_key(item.key), time_of(item.moment)
+                if made := native.record_fields.serialized(key, kind, headers, time):
+                    return made
+        record = record_pb2.Record.FromString(fields)
         if record.type == TICK:  # the next stage would take the output for a tick
             record.ClearField("type")
         record.key = record_key(item.key)
