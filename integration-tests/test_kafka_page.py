@@ -6,7 +6,7 @@ from pathlib import Path
 from harness.servers import kafka_clients as clients
 from harness.servers.kafka_security import PASSWORD
 
-from conveyor_sdk.testing import run_pipeline
+from conveyor_sdk.testing import run_pipeline, source_of
 
 PAGE = Path(__file__).parents[1] / "docs" / "kafka.md"
 
@@ -27,4 +27,7 @@ def test_the_samples_copy_a_topic_and_log_in(kafka, monkeypatch):
     assert not run_pipeline(page["orders"], page["sales"], records=1).dead_letters
     (message,) = clients.committed(kafka.servers, sales)
     assert (message.key(), message.value()) == (b"tea", b'{"product":"tea"}')
+    assert not run_pipeline(source_of([{"product": "rum"}]), page["sales_tables"]).dead_letters
+    message = clients.committed(kafka.servers, sales)[1]
+    assert (message.key(), message.value()) == (b"rum", b'{"product":"rum"}')
     assert page["secured_topic"]._client.partitions(orders) == 1

@@ -88,7 +88,8 @@ def server(postgresql):
     ],
 )
 def test_postgresql_stores_each_type_unchanged(server, kind, arrow, values):
-    array = pa.array([None, None, *values, None], arrow).slice(1)
+    """The array is a slice, whose values start in the middle of its buffers."""
+    array = pa.array([*values[::-1], None, *values, None], arrow).slice(len(values))
     assert server.stored(kind, array) == [None, *values, None]
 
 

@@ -21,6 +21,8 @@ from conveyor_sdk.destinations import (
     FileDestination,
     KafkaDestination,
     ObjectStoreDestination,
+    SqliteDatabase,
+    TwoPhaseDestination,
 )
 from conveyor_sdk.testing import run_pipeline, source_of
 
@@ -211,6 +213,32 @@ def test_delta_checks_the_required_and_partition_columns_of_a_table(tmp_path):
     assert all(one in reason for one, reason in zip(expected, reasons, strict=True))
     rows = read_delta(tmp_path).to_pylist()
     assert rows == [{"n": 1, "day": "mon"}, {"n": 2, "day": None}]
+
+
+class Staged:
+    """A two-phase target that keeps what it is given."""
+
+    def __init__(self):
+        self.staged, self.visible = {}, []
+
+    def prepare(self, token, rows):
+        self.staged[token] = list(rows)
+
+    def commit(self, token):
+        self.visible += self.staged.pop(token, [])
+
+    def abort(self, token):
+        self.staged.pop(token, None)
+
+    def prepared(self):
+        return list(self.staged)
+
+
+def test_a_two_phase_target_receives_tables_unchanged(tmp_path):
+    target = Staged()
+    destination = TwoPhaseDestination("staged", target, SqliteDatabase(tmp_path / "decisions"))
+    assert not dead_letters(destination, [EVERY_TYPE, {"n": 1}])
+    assert target.visible == [EVERY_TYPE, {"n": 1}]
 
 
 def test_each_row_is_a_kafka_message_with_its_key_and_time(kafka):
