@@ -20,6 +20,7 @@ from conveyor_sdk.destinations import (
     DeltaDestination,
     FileDestination,
     KafkaDestination,
+    Objects,
     ObjectStoreDestination,
     SqliteDatabase,
     TwoPhaseDestination,
@@ -141,6 +142,22 @@ def test_parquet_types_widen_within_a_call_and_are_then_fixed(tmp_path):
         {"n": 2.5, "s": {"a": 0.5, "b": "x"}},
         {"n": 3.0, "s": None},
     ]
+
+
+@pytest.mark.parametrize("name", ["out.csv", "out.parquet"])
+@pytest.mark.parametrize(
+    ("values", "reason"),
+    [
+        (pd.period_range("2026", periods=1, freq="M"), "cannot be written"),
+        (pa.array([1], pa.time64("ns")), "has nanoseconds"),
+        (pa.array([None, 1_800_000_000_000], pa.timestamp("s")), "outside the years"),
+        (pa.array([-719_163], pa.date32()), "outside the years"),
+    ],
+)
+def test_a_value_that_would_change_is_rejected(name, values, reason):
+    table = (pa.table if isinstance(values, pa.Array) else pd.DataFrame)({"v": values})
+    with pytest.raises(ValueError, match=f"column 'v' .*{reason}"):
+        Objects().write(table, name)
 
 
 def test_a_map_is_a_list_of_entries_in_parquet(tmp_path):

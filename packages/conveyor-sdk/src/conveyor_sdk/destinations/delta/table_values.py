@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any
+from typing import Any, TypeAlias
 
 import pyarrow as pa
 
@@ -29,7 +29,7 @@ from conveyor_sdk.destinations.formats.table_columns import (
     widened,
 )
 
-Values = pa.Array | list[Any]
+Values: TypeAlias = pa.Array | list[Any]
 
 
 class FittedTable:

@@ -67,8 +67,6 @@ def _stored(array: pa.Array, path: str) -> pa.Array:
         return cast(array, scalar_types()["decimal"], path, "Round it, or cast it to a string")
     if types.is_timestamp(kind) and kind.tz:
         return array.cast(pa.timestamp("us", "UTC"))
-    if kind not in _NAMES:
-        raise ValueError(f"column {path!r} has the type {kind}, which Parquet lacks. Cast it")
     return array
 
 

@@ -22,15 +22,18 @@ _LAYOUTS = {
     pa.large_binary(): pa.binary(),
     pa.binary_view(): pa.binary(),
     pa.float16(): pa.float32(),
-    pa.date64(): pa.date32(),
 }
+_DAYS = range(-719_162, 2_932_897)
+"""The years 1 to 9999, counted from 1970."""
+_CHECK_UNIT = "Check the unit of its values"
+_MICROSECONDS_PER_DAY = 86_400 * 10**6
 
 
 def checked_table(value: object) -> pa.Table:
     """Return an Arrow, Polars or pandas table as an Arrow table.
 
     Raises:
-        ValueError: It is not a table, has rows but no columns, or has a column name twice.
+        ValueError: It is not a table, Arrow cannot hold it, or it has rows but no columns.
     """
     if not is_table(value):
         raise ValueError(
@@ -58,9 +61,12 @@ def plain(array: pa.Array, path: str) -> pa.Array:
     """Return the same values in the basic layout, with times in microseconds if that is exact.
 
     Raises:
-        ValueError: A time is out of range.
+        ValueError: No destination has the type, or a time is out of range.
     """
     kind, types = array.type, pa.types
+    is_period = getattr(kind, "extension_name", "") == "pandas.period"  # stored as an ordinal
+    if is_period or types.is_union(kind) or types.is_interval(kind):
+        raise ValueError(f"column {path!r} has the type {kind}, which cannot be written. Cast it")
     if isinstance(kind, pa.BaseExtensionType):
         if kind.extension_name == "arrow.uuid":
             return pa.array([one and str(one) for one in array.to_pylist()], pa.string())
@@ -83,8 +89,10 @@ def plain(array: pa.Array, path: str) -> pa.Array:
         return array.cast(pa.binary())
     if types.is_decimal(kind) and kind.bit_width < 128:
         return array.cast(pa.decimal128(kind.precision, kind.scale))
+    if types.is_date(kind):
+        return _checked_years(cast(array, pa.date32(), path, _CHECK_UNIT), path)
     if hasattr(kind, "unit"):
-        return _in_microseconds(array, path)
+        return _checked_years(_in_microseconds(array, path), path)
     return array.cast(_LAYOUTS[kind]) if kind in _LAYOUTS else array
 
 
@@ -95,9 +103,22 @@ def _in_microseconds(array: pa.Array, path: str) -> pa.Array:
     else:
         wanted = pa.time64("us") if pa.types.is_time(kind) else pa.duration("us")
     if kind.unit != "ns":
-        return cast(array, wanted, path, "Check the unit of its values")
+        return cast(array, wanted, path, _CHECK_UNIT)
     with suppress(pa.ArrowInvalid):
         return array.cast(wanted)
+    return array
+
+
+def _checked_years(array: pa.Array, path: str) -> pa.Array:
+    """Reject the dates that a single row could not have. They usually come from a wrong unit."""
+    if pa.types.is_date(array.type):
+        counts, per_day = array.view(pa.int32()), 1
+    elif pa.types.is_timestamp(array.type) and array.type.unit == "us":
+        counts, per_day = array.view(pa.int64()), _MICROSECONDS_PER_DAY
+    else:
+        return array
+    if any((one or 0) // per_day not in _DAYS for one in pc.min_max(counts).as_py().values()):
+        raise ValueError(f"column {path!r} is outside the years 1 to 9999. {_CHECK_UNIT}")
     return array
 
 
@@ -119,8 +140,10 @@ def python_values(array: pa.Array, path: str) -> list[Any]:
     """Return the values of a `plain` array as Python objects; a map is a dictionary.
 
     Raises:
-        ValueError: Python has no object for a value, such as a date in the year 10000.
+        ValueError: Python has no object for a value, such as a map with a repeated key.
     """
+    if pa.types.is_time(array.type):  # Arrow would drop them silently.
+        reject_nanoseconds(array, path)
     try:
         if pa.types.is_nested(array.type):
             return list(array.to_pylist(maps_as_pydicts="strict"))
