@@ -24,6 +24,7 @@ from conveyor_sdk.handlers.calls.called_service import (
     CalledService,
     Limits,
     Values,
+    each_value,
     read_values,
 )
 from conveyor_sdk.handlers.calls.failures import (
@@ -255,13 +256,12 @@ class Transform(CalledService):
     ) -> tuple[Outputs, dict[int, BaseException]]:
         """Call the handler and return its outputs, and the errors by input index."""
         time.start()
-        values = read_values(self.input, request)
         arguments = self._arguments(request, traceparent, given or {})
         outputs = self._outputs(request, given or {})
-        if self.input.batched:
-            await self._batch(values, arguments, outputs, request.others)
-        else:
-            await self._singles(values, arguments, outputs, time)
+        if not self.input.batched:
+            return outputs, await self._singles(request, arguments, outputs, time)
+        values = read_values(self.input, request)
+        await self._batch(values, arguments, outputs, request.others)
         return outputs, values.errors
 
     def _outputs(self, request: TransformRequest, given: Mapping[str, object]) -> Outputs:
@@ -275,19 +275,20 @@ class Transform(CalledService):
         )
 
     async def _singles(
-        self, values: Values, arguments: Arguments, outputs: Outputs, time: CallTime
-    ) -> None:
+        self, request: TransformRequest, arguments: Arguments, outputs: Outputs, time: CallTime
+    ) -> dict[int, BaseException]:
+        errors: dict[int, BaseException] = {}
         full, shape, function = False, self.shape, self.handler
         yields = shape in (Shape.GENERATOR, Shape.ASYNC_GENERATOR)
         is_plain, common = shape is Shape.PLAIN, arguments.of_all
         is_generator = shape is Shape.GENERATOR  # Looking up an enum member is slow.
-        for index, value in zip(values.indexes, values.values, strict=True):
+        for index, value in each_value(self.input, request, errors):
             arguments.place = index
             if full:
-                values.errors[index] = answer_full()
+                errors[index] = answer_full()
                 continue
             if time.over:
-                values.errors[index] = time.given_back()
+                errors[index] = time.given_back()
                 continue
             if yields:
                 outputs.begin()
@@ -305,12 +306,13 @@ class Transform(CalledService):
             except AnswerFull:
                 if yields:
                     outputs.undo()
-                values.errors[index] = _no_room(outputs)
+                errors[index] = _no_room(outputs)
                 full = outputs.run.size > 0
             except handler_errors() as error:
                 if yields:
                     outputs.undo()
-                values.errors[index] = error
+                errors[index] = error
+        return errors
 
     async def _batch(
         self, values: Values, arguments: Arguments, outputs: Outputs, others: list[bytes]

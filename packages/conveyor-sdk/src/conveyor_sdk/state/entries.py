@@ -29,6 +29,7 @@ FORGOTTEN_AT_LEAST = 100
 """Each call that uses a TTL deletes up to this many expired entries, plus as many as it wrote."""
 _OUTLASTS = "coalesce(until, 0) > ?"
 """`coalesce` keeps the planner from using the index on `until`, which would scan all keys."""
+_BEGINNING = f"SELECT key, start, until, value {WITHIN} AND key = ? AND start BETWEEN ? AND ?"
 _OF_KEY = f"{WITHIN} AND key = ? AND start BETWEEN ? AND ? AND {_OUTLASTS}"
 
 
@@ -66,7 +67,12 @@ class Entries:
         if spot in self._known:
             return self._known[spot]
         if spot not in self._remembered:
-            return self.beginning(key, (start,))[0]
+            found = self._transaction.read_state(_BEGINNING, (*self._place, key, start, start))
+            if not found:  # This is the common case for a window's first record.
+                self._known[spot] = None
+                return None
+            self._learn([spot], found)
+            return self._known[spot]
         entry = self._known[spot] = self._remembered[spot]
         self._ends[spot] = None if entry is None else entry.end
         return entry
@@ -75,11 +81,8 @@ class Entries:
         """Return a key's entry for each of the ascending start times."""
         spots, known = [(key, start) for start in starts], self._known
         if unknown := self._unknown(spots):
-            found = self._transaction.read_state(
-                f"SELECT key, start, until, value {WITHIN} AND key = ? AND start BETWEEN ? AND ?",
-                (*self._place, key, starts[0], starts[-1]),
-            )
-            self._learn(unknown, found)
+            asked = (*self._place, key, starts[0], starts[-1])
+            self._learn(unknown, self._transaction.read_state(_BEGINNING, asked))
         return [known[spot] for spot in spots]
 
     def of_each(self, keys: Sequence[str]) -> list[Entry | None]:

@@ -8,9 +8,10 @@ completion in a single step inside a thread.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import chain
 from typing import Any, TypeVar
 
 from conveyor_sdk.carrier import LINEAGE_BYTES
@@ -28,6 +29,7 @@ T = TypeVar("T")
 
 BATCH_RECORDS_MAX = 100_000
 CONCURRENCY_MAX = 64
+DECODED_AT_ONCE = 100
 
 
 class MalformedCall(SdkError):  # noqa: N818 - named for the call
@@ -141,13 +143,43 @@ def read_values(asked: Input, request: RecordsRequest) -> Values:
     Raises:
         MalformedCall: The number of record IDs does not match the number of records.
     """
-    payloads, others, codec = request.payloads, request.others, asked.codec
-    count = len(payloads)
+    _check_lineage(request)
+    return _decoded(asked, request.payloads, request.others)
+
+
+def each_value(
+    asked: Input, request: RecordsRequest, errors: dict[int, BaseException]
+) -> Iterable[tuple[int, Any]]:
+    """Like `read_values`, but return each value with its index, and add the errors to `errors`.
+
+    Only a few records are decoded at a time. Their values are then still in the CPU's cache when
+    the handler runs, and are freed before the garbage collector has to visit them.
+    """
+    _check_lineage(request)
+    payloads, others = request.payloads, request.others
+
+    def some(first: int) -> Iterable[tuple[int, Any]]:
+        end = first + DECODED_AT_ONCE
+        values = _decoded(asked, payloads[first:end], others[first:end])
+        if not values.errors:
+            return enumerate(values.values, first)
+        errors.update({first + index: error for index, error in values.errors.items()})
+        return zip([first + index for index in values.indexes], values.values, strict=True)
+
+    return chain.from_iterable(map(some, range(0, len(payloads), DECODED_AT_ONCE)))
+
+
+def _check_lineage(request: RecordsRequest) -> None:
+    count = len(request.payloads)
     if request.lineage and len(request.lineage) != LINEAGE_BYTES * count:
         raise MalformedCall(
             f"lineage has {len(request.lineage)} bytes; {count} records need "
             f"{LINEAGE_BYTES * count}"
         )
+
+
+def _decoded(asked: Input, payloads: list[bytes], others: list[bytes]) -> Values:
+    codec, count = asked.codec, len(payloads)
     if not asked.whole and (decoded := decode_all(codec, payloads)) is not None:
         return Values(range(count), decoded, {})
     if asked.whole and (records := records_of(payloads, others, codec)) is not None:
