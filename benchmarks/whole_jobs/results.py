@@ -24,7 +24,7 @@ QUERIES = {
             sum(dep_delay)::BIGINT AS minutes, max(dep_delay) AS worst
         FROM {FLIGHTS} WHERE dep_delay IS NOT NULL GROUP BY ALL""",
     "copy": f"FROM {FLIGHTS} WHERE dep_delay IS NOT NULL",
-    "join": f"FROM {FLIGHTS} JOIN {WEATHER} USING (origin, time_hour)",
+    "join": f"FROM {FLIGHTS} AS f JOIN {WEATHER} AS w USING (origin, time_hour)",
     "load": "FROM read_csv('{input}/flights.csv', types = {{time_hour: 'TIMESTAMP'}})",
 }
 SUFFIXES = {"hourly": "jsonl", "copy": "parquet", "join": "parquet"}

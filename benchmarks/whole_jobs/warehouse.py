@@ -29,15 +29,14 @@ def warehouse(flights: Path, output: Path) -> Iterator[str]:
     types = {name: "text" if name in STRINGS else "bigint" for name in names}
     types["time_hour"] = "timestamptz"
     columns = ", ".join(f"{name} {kind}" for name, kind in types.items())
-    with servers.postgresql_server(timezone="UTC") as server:
-        with psycopg.connect(server.uri, autocommit=True) as connection:
-            connection.execute(f"CREATE TABLE flights ({columns})")
-            # dlt requires a password, which the server ignores.
-            yield server.uri.replace("postgres@", "postgres:unused@")
-            connection.execute("SET search_path = dlt, public")  # dlt creates its own table.
-            export = "COPY flights TO STDOUT (FORMAT csv, HEADER)"
-            with (
-                (output / "flights.csv").open("wb") as file,
-                connection.cursor().copy(export) as rows,
-            ):
-                file.writelines(rows)
+    with (
+        servers.postgresql_server(timezone="UTC") as server,
+        psycopg.connect(server.uri, autocommit=True) as connection,
+    ):
+        connection.execute(f"CREATE TABLE flights ({columns})")
+        # dlt requires a password, which the server ignores.
+        yield server.uri.replace("postgres@", "postgres:unused@")
+        connection.execute("SET search_path = dlt, public")  # dlt creates its own table.
+        export = "COPY flights TO STDOUT (FORMAT csv, HEADER)"
+        with (output / "flights.csv").open("wb") as file, connection.cursor().copy(export) as rows:
+            file.writelines(rows)

@@ -1,11 +1,12 @@
 """A job in Flink SQL: `python flink_jobs.py JOB FLIGHTS`, where FLIGHTS is a file or a directory.
 
 Prints the seconds from the job's submission to its end, which excludes the start of the JVM and of
-the local cluster, and query planning.
+the local cluster, class loading, and query planning.
 """
 
 from __future__ import annotations
 
+import itertools
 import os
 import sys
 import time
@@ -14,7 +15,7 @@ from pathlib import Path
 from pyflink.common import Configuration
 from pyflink.table import EnvironmentSettings, TableEnvironment
 
-INPUT, OUTPUT = os.environ["JOB_INPUT"], os.environ["JOB_OUTPUT"]
+INPUT, OUTPUT = Path(os.environ["JOB_INPUT"]), Path(os.environ["JOB_OUTPUT"])
 SETTINGS = {
     "parallelism.default": "2",
     "execution.checkpointing.interval": "10 s",
@@ -31,33 +32,62 @@ SETTINGS = {
     "rest.bind-address": "127.0.0.1",
 }
 JSON = "'format' = 'json', 'json.timestamp-format.standard' = 'ISO-8601'"
-PARQUET = """'format' = 'parquet', 'parquet.compression' = 'SNAPPY', 'parquet.utc-timezone' = 'true',
-    'parquet.write.int64.timestamp' = 'true'"""
+PARQUET = """'format' = 'parquet', 'parquet.compression' = 'SNAPPY',
+    'parquet.utc-timezone' = 'true', 'parquet.write.int64.timestamp' = 'true'"""
 FLIGHT = "carrier STRING, flight BIGINT, origin STRING, dest STRING, dep_delay BIGINT"
 WEATHER = "temp DOUBLE, wind_speed DOUBLE, visib DOUBLE"
 TIME = "time_hour TIMESTAMP_LTZ(3)"
 WATERMARK = "WATERMARK FOR time_hour AS time_hour - INTERVAL '5' SECOND"
+HOURS = "TABLE(TUMBLE(TABLE {}, DESCRIPTOR(time_hour), INTERVAL '1' HOUR))"
 JOBS = {
     "hourly": (
         "origin STRING, window_start TIMESTAMP(3), flights BIGINT, minutes BIGINT, worst BIGINT",
         JSON,
-        """SELECT origin, window_start, COUNT(*), SUM(dep_delay), MAX(dep_delay)
-        FROM TABLE(TUMBLE(TABLE flights, DESCRIPTOR(time_hour), INTERVAL '1' HOUR))
+        f"""SELECT origin, window_start, COUNT(*), SUM(dep_delay), MAX(dep_delay)
+        FROM {HOURS.format("flights")}
         WHERE dep_delay IS NOT NULL GROUP BY origin, window_start, window_end""",
     ),
     "copy": (f"{FLIGHT}, {TIME}", PARQUET, "SELECT * FROM flights WHERE dep_delay IS NOT NULL"),
     "join": (
         f"{FLIGHT}, {TIME}, {WEATHER}",
         PARQUET,
-        """SELECT f.*, w.temp, w.wind_speed, w.visib FROM flights f JOIN weather w
-        ON f.origin = w.origin AND w.time_hour BETWEEN f.time_hour AND f.time_hour + INTERVAL '1' SECOND""",
+        f"""SELECT carrier, flight, f.origin, dest, dep_delay, f.time_hour, temp, wind_speed, visib
+        FROM (SELECT * FROM {HOURS.format("flights")}) f
+        JOIN (SELECT * FROM {HOURS.format("weather")}) w
+        ON f.origin = w.origin AND f.window_start = w.window_start
+        AND f.window_end = w.window_end""",
     ),
 }
 """The columns and the format of each job's output, and its query."""
 
 
+def execute(flink: TableEnvironment, job: str, flights: Path, weather: Path, output: Path) -> float:
+    """Run the job in a local cluster, and return its seconds."""
+    output_columns, output_format, query = JOBS[job]
+    for name, columns, path, options in (
+        ("flights", f"{FLIGHT}, {TIME}, {WATERMARK}", flights, JSON),
+        ("weather", f"origin STRING, {WEATHER}, {TIME}, {WATERMARK}", weather, JSON),
+        ("results", output_columns, output, output_format),
+    ):
+        connector = f"'connector' = 'filesystem', 'path' = 'file://{path}'"
+        flink.execute_sql(f"DROP TABLE IF EXISTS {name}")
+        flink.execute_sql(f"CREATE TABLE {name} ({columns}) WITH ({connector}, {options})")
+    submitted = flink.execute_sql(f"INSERT INTO results {query}")
+    began = time.monotonic()
+    submitted.wait()
+    return time.monotonic() - began
+
+
+def sample(name: str) -> Path:
+    """Copy the first lines of an input file, if the job has it, to the working directory."""
+    if (INPUT / name).exists():
+        with (INPUT / name).open() as lines:
+            Path(name).write_text("".join(itertools.islice(lines, 1000)))
+    return Path(name).resolve()
+
+
 def main(job: str, flights: str) -> None:
-    """Run the job in a local cluster."""
+    """Run the job on a sample, so that the JVM has loaded its classes, and then measure it."""
     if job != "hourly":
         os.environ["HADOOP_CLASSPATH"] = f"{os.environ['JOB_JARS']}/*"
     configuration = Configuration()
@@ -65,23 +95,8 @@ def main(job: str, flights: str) -> None:
         configuration.set_string(name, value)
     settings = EnvironmentSettings.new_instance().in_streaming_mode()
     flink = TableEnvironment.create(settings.with_configuration(configuration).build())
-    output_columns, output_format, query = JOBS[job]
-    for name, columns, path, options in (
-        ("flights", f"{FLIGHT}, {TIME}, {WATERMARK}", f"{INPUT}/{flights}", JSON),
-        (
-            "weather",
-            f"origin STRING, {WEATHER}, {TIME}, {WATERMARK}",
-            f"{INPUT}/weather.jsonl",
-            JSON,
-        ),
-        ("results", output_columns, OUTPUT, output_format),
-    ):
-        connector = f"'connector' = 'filesystem', 'path' = 'file://{path}'"
-        flink.execute_sql(f"CREATE TABLE {name} ({columns}) WITH ({connector}, {options})")
-    submitted = flink.execute_sql(f"INSERT INTO results {query}")
-    began = time.monotonic()
-    submitted.wait()
-    print(time.monotonic() - began)
+    execute(flink, job, sample("flights.jsonl"), sample("weather.jsonl"), Path("warm-up").resolve())
+    print(execute(flink, job, INPUT / flights, INPUT / "weather.jsonl", OUTPUT))
 
 
 if __name__ == "__main__":

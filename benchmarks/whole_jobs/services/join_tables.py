@@ -48,9 +48,7 @@ async def weather(resume: int | None):
         yield table, offset
 
 
-with_weather = join(
-    "with-weather", left="flights", right="weather", on=["origin"], within=("0s", "0s")
-)
+with_weather = join("with-weather", left="flights", right="weather", on=["origin"], within="0s")
 
 
 @sink(destination=output)
