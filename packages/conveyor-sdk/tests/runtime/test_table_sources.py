@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
+import sqlite3
+from contextlib import closing
 from datetime import UTC, date, datetime
 from itertools import pairwise
 
@@ -12,12 +14,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from conveyor_sdk import Busy, Record, source
+from conveyor_sdk import Busy, Record, sink, source, transform
 from conveyor_sdk._runtime.sources.cuts import Cutter, Role
 from conveyor_sdk._runtime.sources.source_stream import SourceStream
 from conveyor_sdk.carrier import FRAME_BYTES_MAX
 from conveyor_sdk.context import context_of
+from conveyor_sdk.destinations import SqliteDatabase
 from conveyor_sdk.tables import ipc
+from conveyor_sdk.testing import run_pipeline
 from conveyor_sdk.wire import record_pb2, source_pb2, tables_pb2
 
 ROWS, WHOLE, BY_KEY = 0, tables_pb2.TABLE_OUTPUT_WHOLE, tables_pb2.TABLE_OUTPUT_BY_KEY
@@ -258,3 +262,33 @@ async def test_a_table_waits_only_for_credit_and_the_generator_waits_with_it():
     assert stream.answers.empty()
     assert len(yielded) <= 5
     stream.serving.cancel()
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_run_pipeline_repeats_the_cuts_of_a_source_that_it_reopens_after_a_crash(tmp_path, seed):
+    starts = []
+
+    @source(bounded=True, stable_offsets=True)
+    async def uneven(resume):
+        starts.append(resume)
+        size = 3 + len(starts) % 7
+        for first in range(resume or 0, 200, size):
+            yield numbers(first, min(first + size, 200)), first
+
+    @transform
+    def summed(table: pa.Table) -> pa.Table:
+        return pa.table({"n": [sum(table["n"].to_pylist())]})
+
+    with closing(sqlite3.connect(tmp_path / "sums.sqlite")) as connection:
+        connection.execute("CREATE TABLE sums (n INTEGER)")
+    database = SqliteDatabase(tmp_path / "sums.sqlite")
+
+    @sink(destination=database)
+    def sums(table: pa.Table, db) -> None:
+        db.write(table, "sums")
+
+    result = run_pipeline(uneven, summed, sums, crashes=0.3, batch=3, seed=seed)
+    assert len(starts) == result.crashes + 1 > 1
+    assert (result.records_read, result.positions) == (200, {"0": 200})
+    with closing(sqlite3.connect(tmp_path / "sums.sqlite")) as connection:
+        assert connection.execute("SELECT sum(n) FROM sums").fetchone() == (sum(range(200)),)

@@ -198,8 +198,9 @@ class SourceDecorator:
         With `stable_offsets`, the value may be a table: a `pyarrow.Table` or `RecordBatch`, or a
         Polars or pandas `DataFrame`. Its position is the offset of its first row, which the others
         follow consecutively, or an integer array with one offset per row. A replay must yield the
-        same rows at the same offsets, but may divide them into other tables. The rows' type is the
-        source's name, unless you yield `Record(table, type=...)`.
+        same rows at the same offsets, but may divide them into other tables. A source may also
+        yield single records, provided that a replay yields the same offsets as single records. The
+        rows' type is the source's name, unless you yield `Record(table, type=...)`.
 
         One generator runs per partition. Backpressure keeps it at most one batch ahead of the
         sidecar's credit. It is closed, and its `finally` blocks run, when the partition is

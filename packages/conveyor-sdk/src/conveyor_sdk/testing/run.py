@@ -83,10 +83,7 @@ class Run:
             most = self._scenario.batch
             count = most if self._scenario.seed is None else self._chance.randint(1, most)
             arrivals = await reader.take(count, until)
-            bodies = [one.body for one in arrivals]
-            lengths, offsets = write_u32(map(len, bodies)), [one.offset for one in arrivals]
-            frame = from_records(b"".join(bodies), lengths, reader.origin, offsets)
-            if await self._stages.carry(frame):
+            if await self._stages.carry(reader.frame_of(arrivals)):
                 await reader.ended(arrivals)
                 lost -= {one.number for one in arrivals}
             else:

@@ -120,7 +120,6 @@ class SourceReader:
             records.
         last_arrival: The arrival time of the last acknowledged record.
         is_finished: Whether the source will never produce another record.
-        table_output: What the source emits for a table. Set it before the first read.
     """
 
     def __init__(
@@ -129,7 +128,6 @@ class SourceReader:
         self.reached: int | None = None
         self.last_arrival: int | None = None
         self.is_finished = False
-        self.table_output = tables_pb2.TABLE_OUTPUT_UNSPECIFIED
         self._has_crashed = False
         self._source = source
         self._scenario = scenario
@@ -236,7 +234,7 @@ class SourceReader:
         opening = source_pb2.OpenPartition(
             partition=name, resume=position, assignment_term=1, cut_plan=plan
         )
-        call = record_pb2.Call(table_output=self.table_output)
+        call = self._scenario.call(self._source.name, 1)
         await partition.requests.put(source_pb2.ReadRequest(open=opening, call=call))
         return partition
 

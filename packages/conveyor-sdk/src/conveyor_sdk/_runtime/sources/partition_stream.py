@@ -34,6 +34,7 @@ from weakref import WeakKeyDictionary
 
 from conveyor_sdk._runtime.sources.credit import Credit
 from conveyor_sdk._runtime.sources.loop_share import LoopShare
+from conveyor_sdk._runtime.sources.record_items import take_record
 from conveyor_sdk._runtime.sources.row_fields import with_row_fields
 from conveyor_sdk._runtime.sources.table_queue import TableQueue, holds_table
 from conveyor_sdk.carrier import (
@@ -198,6 +199,8 @@ class PartitionStream:
                 ):
                     item = (with_payload(item[0]), item[1])
                 taken = run.take(item) if is_direct else NOT_TAKEN
+                if taken == NOT_TAKEN and is_direct:
+                    taken = take_record(run, item)
                 if taken == TAKEN:
                     continue
                 if taken == NOT_TAKEN and not self._take(item):

@@ -8,6 +8,7 @@ from conveyor_sdk.carrier.record_run import LOOK, NOT_TAKEN, TAKEN, SourceRun
 from conveyor_sdk.errors import CodecError
 from conveyor_sdk.positions.position import OFFSET_MAX
 from conveyor_sdk.record import PAYLOAD_BYTES_MAX, Record, other_fields
+from conveyor_sdk.tables.frames import is_table
 from conveyor_sdk.values.codec import encode
 
 
@@ -17,6 +18,8 @@ def take_record(run: SourceRun, item: object) -> int:
         return NOT_TAKEN
     record, offset = item
     if type(record) is not Record or type(offset) is not int or not run.last < offset <= OFFSET_MAX:
+        return NOT_TAKEN
+    if type(record.value) is not dict and is_table(record.value):
         return NOT_TAKEN
     try:
         payload, others = encode(record.value), other_fields(record)
