@@ -157,7 +157,7 @@ def test_a_cut_reaches_the_unix_socket_that_carries_the_records(tmp_path: Path) 
 
 def test_the_quick_matrix_has_every_step_and_every_harm() -> None:
     """The quick subset covers every step and fault, and each process fault on every destination."""
-    assert (len(CASES), len(NAMED), len(set(QUICK))) == (648, 648, 28)
+    assert (len(CASES), len(NAMED), len(set(QUICK))) == (748, 748, 30)
     assert sum(case.exactly_once for case in QUICK if case.harm != "power") >= 20
     assert {(case.harm, case.target) for case in QUICK} >= set(product(PROCESS_HARMS, TARGETS))
     assert {case.step for case in QUICK} == set(STEPS)
@@ -174,6 +174,7 @@ def test_the_quick_matrix_has_every_step_and_every_harm() -> None:
         ("prepare-after-kill-two-phase", "hasty-target", "rows that were rolled back"),
         ("seal-after-power-table", "careless-sink", "records lost"),
         ("keep-after-power-table", "careless-transform", "the state has miscounted"),
+        ("hear-before-kill-table-cuts", "forgetful-reader", "records were duplicated"),
     ],
 )
 @pytest.mark.processes

@@ -88,6 +88,11 @@ def ranked(records: Sequence[bytes], state: State) -> list[bytes]:
     return outputs
 
 
+def with_own_rank(record: bytes) -> bytes:
+    """Append the rank that a record has in its source, for a pipeline without state."""
+    return record + _RANK.pack(number_of(record) + 1)
+
+
 def counted(database: Database) -> dict[str, int]:
     """Return the state's record count for each partition, and close the database."""
     with closing(database), database.transaction() as transaction:

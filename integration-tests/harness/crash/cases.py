@@ -71,6 +71,7 @@ from harness.crash.roles import (
     run_transform,
     run_two_phase_sink,
 )
+from harness.crash.table_roles import run_cut_source, run_packing_transform, run_unpacking_sink
 from harness.deployment import Deployment
 from harness.servers.kafka import KafkaCluster
 from harness.servers.kafka_clients import make_topic
@@ -244,6 +245,7 @@ class CaseRun:
         name = self._case.name
         timeout = f", timeout: {CALL_TIMEOUT}" if self._case.harm == "lose" else ""
         middle = f"- {{id: count, transform: by-{name}, parallelism: 1{timeout}}}"
+        edges = "edges: [{from: in, to: count, order: key}, {from: count, to: out}]"
         return f"""
 apiVersion: conveyor/v1
 kind: Pipeline
@@ -254,12 +256,13 @@ spec:
   - {{id: in, source: from-{name}, parallelism: 1}}
   {middle if self._case.exactly_once else ""}
   - {{id: out, sink: to-{name}, parallelism: 1{timeout}}}
+  {edges if self._case.cuts == "buckets" else ""}
 """
 
     def _sink(self, number: int) -> tuple[Callable[..., None], tuple[Any, ...]]:
         name = f"to-{self._case.name}"
         in_a_folder = {
-            "table": (run_table_sink, TABLE),
+            "table": (run_unpacking_sink if self._case.cuts else run_table_sink, TABLE),
             "file": (run_file_sink, "files"),
             "lake": (run_lake_sink, LAKE),
             "two-phase": (run_two_phase_sink, ""),
@@ -289,8 +292,10 @@ spec:
             make_postgresql_table(self._target, self._state)
         for number in (1, 2):
             source = (f"from-{name}", self._folder / f"source-{number}", COUNT, PAUSE_SECONDS)
-            self._pod("source", number, run_source, source)
-            if self._case.exactly_once:
+            self._pod("source", number, run_cut_source if self._case.cuts else run_source, source)
+            if self._case.cuts:
+                self._pod("transform", number, run_packing_transform, (f"by-{name}",))
+            elif self._case.exactly_once:
                 self._pod("transform", number, run_transform, (f"by-{name}", self._state))
             self._pod("sink", number, *self._sink(number))
 
@@ -320,13 +325,16 @@ spec:
         if case.step.name in ("give", "answer"):
             failpoint = replace(failpoint, victim=service.pid, victim_port=port)
         described = cluster.add_sidecar(name, sidecar_port, [port])
+        target, arguments = run_sidecar, (failpoint, kind == "transform")
+        if case.flaw and FLAWS[case.flaw][0] == _PODS[kind]:
+            target, arguments = run_with, (case.flaw, target, *arguments)
         sidecar = ForkedProcess(
             name,
             (),
             described.log,
             described.environment,
-            target=run_sidecar,
-            arguments=(failpoint, kind == "transform"),
+            target=target,
+            arguments=arguments,
         )
         del cluster.processes[name]
         sidecar.start()
@@ -483,8 +491,8 @@ spec:
         outcome.taken_back, outcome.looks = len(reader.gone), reader.midway
         if missing := missing_ranks(rows, COUNT):
             return f"the state has miscounted: no row has {missing} of its numbers"
-        state = counted(open_database(self._state))
-        if state != dict.fromkeys(PARTITIONS, COUNT):
+        state = None if self._case.cuts else counted(open_database(self._state))
+        if state not in (None, dict.fromkeys(PARTITIONS, COUNT)):
             return f"the state has miscounted: {state}"
         if self._case.target == "file":  # Readers of files can see uncommitted rows.
             return ""

@@ -8,6 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from conveyor_sdk.destinations.sqlite import database as sqlite
+from conveyor_sidecar.core.source import cuts
+from conveyor_sidecar.core.table import CutPlan
 from harness.staged_files import StagedFiles
 
 FLUSHED_COMMITS = 5
@@ -54,14 +56,21 @@ def _show_prepared_rows() -> None:
     StagedFiles.abort = aborted  # type: ignore[method-assign,assignment]
 
 
+def _forget_cuts() -> None:
+    """Neither pass the stored cut plan to the source nor enforce it."""
+    cuts.Cuts.binding = lambda *_: CutPlan()  # type: ignore[method-assign]
+    cuts.Cuts.check = lambda *_: None  # type: ignore[method-assign]
+
+
 FLAWS: dict[str, tuple[str, Callable[[], None]]] = {
     "forgetful-sink": ("sink", _note_nothing),
     "forgetful-transform": ("transform", _note_nothing),
     "careless-sink": ("sink", _flush_nothing),
     "careless-transform": ("transform", _flush_nothing),
     "hasty-target": ("sink", _show_prepared_rows),
+    "forgetful-reader": ("reader", _forget_cuts),
 }
-"""For each flaw, the kind of service that has it and the function that installs it."""
+"""For each flaw, the kind of service or sidecar that has it, and the function that installs it."""
 
 
 def run_with(flaw: str, target: Callable[..., None], *arguments: Any) -> None:

@@ -2,8 +2,8 @@
 
 For at-least-once delivery, SQLite and PostgreSQL, every step gets every fault. The other
 destinations differ only in the sink, so the sink's steps get every fault and each other step gets
-one. Further cases have dead letters that are redriven at the end (`bugs`), or kill a Kafka broker
-(`brokers`).
+one. Further cases have dead letters that are redriven at the end (`bugs`), kill a Kafka broker
+(`brokers`), or carry Arrow tables (`table_roles`).
 """
 
 from __future__ import annotations
@@ -36,12 +36,14 @@ class Case(NamedTuple):
     flaw: str = ""
     has_dead_letters: bool = False
     broker: str = ""
+    cuts: str = ""
+    """Empty for records. For Arrow tables, `cuts`, or `buckets` on an edge with `order: key`."""
 
     @property
     def name(self) -> str:
         """The name on the command line, which is also the pipeline's name."""
         into = self.target if self.exactly_once else ""
-        words = self.step.name, self.moment, self.harm, into, self.broker, self.flaw
+        words = self.step.name, self.moment, self.harm, into, self.broker, self.cuts, self.flaw
         return "-".join(filter(None, (*words, "redrive" if self.has_dead_letters else "")))
 
     @property
@@ -84,10 +86,20 @@ def _with_broker_kills() -> Iterator[Case]:
         yield Case(write, moment, harm, "topic", broker=victim)
 
 
+def _with_cuts() -> Iterator[Case]:
+    """Into SQLite, each kill and pause with whole tables, and a kill with key buckets."""
+    for case in _cases("table"):
+        if case.step.name != "keep" and case.harm in ("kill", "pause"):  # There is no state.
+            yield case._replace(cuts="cuts")
+            if (case.moment, case.harm) == ("after", "kill"):
+                yield case._replace(cuts="buckets")
+
+
 CASES = [
     *(case for target in TARGETS for case in _cases(target)),
     *_with_dead_letters(),
     *_with_broker_kills(),
+    *_with_cuts(),
 ]
 NAMED = {case.name: case for case in CASES}
 QUICK = [
@@ -121,6 +133,8 @@ QUICK = [
         "write-before-pause-objects",
         "answer-before-cut-objects",
         "propose-before-kill-table-redrive",
+        "hear-before-kill-table-cuts",
+        "emit-after-kill-table-buckets",
     )
 ]
 """A subset that covers every step, every fault, and each process fault on every destination."""

@@ -116,18 +116,18 @@ def open_database(place: Path | str) -> SqliteDatabase | PostgresDatabase:
     return SqliteDatabase(place) if isinstance(place, Path) else PostgresDatabase(place)
 
 
-def _watched(database: Database, reach: Callable[[str], object]) -> Any:
+def watched(database: Database, reach: Callable[[str], object]) -> Any:
     """Make a database call `reach` before and after each commit, and return it."""
     transaction = database.transaction
 
     @contextmanager
-    def watched(*arguments: Any, **named: Any) -> Iterator[Any]:
+    def reaching(*arguments: Any, **named: Any) -> Iterator[Any]:
         with transaction(*arguments, **named) as begun:
             yield begun
             reach("before")
         reach("after")
 
-    database.transaction = watched  # type: ignore[method-assign]
+    database.transaction = reaching  # type: ignore[method-assign]
     return database
 
 
@@ -140,7 +140,7 @@ def run_transform(name: str, place: Path | str, failpoint: Failpoint) -> None:
         failpoint.reach("count", "after")
         return outputs
 
-    database = _watched(open_database(place), functools.partial(failpoint.reach, "keep"))
+    database = watched(open_database(place), functools.partial(failpoint.reach, "keep"))
     run(transform(name=name, database=database)(count))
 
 
@@ -164,7 +164,7 @@ def run_table_sink(name: str, table: Path, failpoint: Failpoint) -> None:
         write_rows(stamped(batch), db)
         failpoint.reach("write", "after")
 
-    database = _watched(SqliteDatabase(table), functools.partial(failpoint.reach, "seal"))
+    database = watched(SqliteDatabase(table), functools.partial(failpoint.reach, "seal"))
     run(sink(name=name, database=database)(write))
 
 
@@ -176,7 +176,7 @@ def run_postgresql_sink(name: str, server: str, failpoint: Failpoint) -> None:
         db.execute("INSERT INTO written SELECT unnest(%b::bytea[])", (stamped(batch),))
         failpoint.reach("write", "after")
 
-    database = _watched(PostgresDatabase(server), functools.partial(failpoint.reach, "seal"))
+    database = watched(PostgresDatabase(server), functools.partial(failpoint.reach, "seal"))
     run(sink(name=name, database=database)(write))
 
 
@@ -282,7 +282,7 @@ def run_two_phase_sink(name: str, folder: Path, failpoint: Failpoint) -> None:
         if getattr(latest, "step", "") == "prepared":  # other transactions decide nothing
             failpoint.reach("decide", moment)
 
-    decisions = _watched(SqliteDatabase(folder / "decisions.sqlite"), committing)
+    decisions = watched(SqliteDatabase(folder / "decisions.sqlite"), committing)
     database = TwoPhaseDatabase(name, StagedFiles(folder / COMMITTED, reach), decisions)
     run(sink(name=name, database=database)(write))
 
