@@ -71,7 +71,7 @@ def test_services_that_share_a_file_stay_together(services, setting, expected):
 
 def test_each_process_may_take_any_port_of_a_range(services):
     for ports in ([0], [7000, 7001]):
-        groups = grouped(Group(services, "127.0.0.1", ports), services[:1])
+        groups = grouped(Group(services, "127.0.0.1", ports, is_range=ports != [0]), services[:1])
         assert [group.ports for group in groups] == [ports, ports]
 
 
@@ -86,7 +86,7 @@ def test_each_process_may_take_any_port_of_a_range(services):
 )
 def test_a_bad_setting_is_explained(services, processes, message):
     with pytest.raises(ServeError, match=message):
-        grouped(Group(services, "127.0.0.1", [7000, 7001]), processes)
+        grouped(Group(services, "127.0.0.1", [7000], is_range=True), processes)
 
 
 def write(channel, service):

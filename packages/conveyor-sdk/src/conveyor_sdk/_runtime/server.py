@@ -335,7 +335,8 @@ def run(
     gc.freeze()  # Batches of records cause full collections, which need not visit the modules.
     try:
         ports = candidate_ports(os.environ) if port is None else [port]
-        whole = Group(services or declared_services(), host, ports)
+        is_range = port is None and not os.environ.get("PORT")
+        whole = Group(services or declared_services(), host, ports, is_range)
         own, others = _own_group(whole, processes, drain)
         server = Server(own.services, host=own.host, ports=own.ports, drain=drain)
         asyncio.run(_until_stopped(server, drain, until_exit=True, others=others))

@@ -20,11 +20,16 @@ Processes = bool | Sequence[Service | str]
 
 
 class Group(NamedTuple):
-    """The services of one process, its host, and the ports that it tries."""
+    """The services of one process, its host, and the ports that it tries.
+
+    Attributes:
+        is_range: Whether the ports are the discovery range, which no process may leave.
+    """
 
     services: Sequence[Service]
     host: str
     ports: Sequence[int]
+    is_range: bool = False
 
 
 def from_environment(environ: Mapping[str, str]) -> Processes:
@@ -53,7 +58,7 @@ def grouped(whole: Group, processes: Processes) -> list[Group]:
     if whole.host.startswith("unix:"):
         hosts = [whole.host, *(f"{whole.host}-{number + 1}" for number in range(1, len(groups)))]
         return [Group(one, host, whole.ports) for one, host in zip(groups, hosts, strict=True)]
-    ports = _ports(whole.ports, len(groups))
+    ports = _ports(whole, len(groups))
     return [Group(one, whole.host, some) for one, some in zip(groups, ports, strict=True)]
 
 
@@ -87,10 +92,10 @@ def _bond(service: Service) -> Hashable:
     return database.path.resolve() if isinstance(database, SqliteDatabase) else database
 
 
-def _ports(ports: Sequence[int], count: int) -> list[Sequence[int]]:
+def _ports(whole: Group, count: int) -> list[Sequence[int]]:
     """Return the ports that each of `count` processes tries."""
-    first = ports[0]
-    if len(ports) == 1 and first + count - 1 <= _PORT_MAX:
+    ports, first = whole.ports, whole.ports[0]
+    if not whole.is_range and first + count - 1 <= _PORT_MAX:
         return [[first and first + number] for number in range(count)]
     if len(ports) < count:
         raise ServeError(

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from time import monotonic
 
+from conveyor_sdk.carrier import OFFSET_MAX
 from conveyor_sdk.carrier.record_run import LOOK, NOT_TAKEN, TAKEN, SourceRun
 from conveyor_sdk.errors import CodecError
-from conveyor_sdk.positions.position import OFFSET_MAX
 from conveyor_sdk.record import PAYLOAD_BYTES_MAX, Record, other_fields
 from conveyor_sdk.tables.frames import is_table
 from conveyor_sdk.values.codec import encode
