@@ -15,7 +15,7 @@ from conveyor_sdk.errors import CodecError
 from conveyor_sdk.tables import ipc
 from conveyor_sdk.tables.frames import Form, from_arrow, to_arrow
 from conveyor_sdk.tables.json_rows import TableBuilder, to_records
-from conveyor_sdk.tables.row_metadata import Columns
+from conveyor_sdk.tables.row_metadata import Columns, row_times
 from conveyor_sdk.tables.wire_records import wire_records
 from conveyor_sdk.values.codec import encode
 from conveyor_sdk.wire import record_pb2
@@ -57,10 +57,11 @@ def payloads(*rows: object) -> list[bytes]:
 
 
 @each_type
+@pytest.mark.parametrize("copies", [1, 20], ids=["small", "large"])
 def test_json_rows_have_the_forms_of_records_and_convert_back(
-    kind: pa.DataType, values: list[Any]
+    kind: pa.DataType, values: list[Any], copies: int
 ) -> None:
-    table = sliced(kind, values)
+    table = pa.concat_tables([sliced(kind, values)] * copies)
     rows = to_records(table, Columns())
     expected = [json.loads(encode(row)) for row in table.to_pylist(maps_as_pydicts="strict")]
     assert repr(list(map(json.loads, rows.payloads))) == repr(expected)
@@ -93,6 +94,21 @@ def test_nan_is_a_fault_of_its_row_and_survives_in_a_dead_letter() -> None:
     assert repr(TableBuilder(table.schema).build(rows.payloads).table["x"].to_pylist()) == (
         "[1.0, nan, -inf]"
     )
+
+
+@pytest.mark.parametrize("kind", [pa.timestamp("us", "UTC"), pa.timestamp("s"), pa.date64()])
+def test_a_time_that_cannot_be_formatted_is_a_fault_of_its_row(kind: pa.DataType) -> None:
+    rows = to_records(pa.table({"t": pa.array([0, 86_400_000 * 2**34], kind)}), Columns())
+    assert list(rows.faults) == [1]
+
+
+def test_event_times_need_a_time_zone_and_are_cut_to_microseconds() -> None:
+    table = pa.table(
+        {"text": ["2024-07-01T14:00:00.000000999+02:00"], "local": [NOON.replace(tzinfo=None)]}
+    )
+    assert row_times(table, "text").to_pylist() == [NOON]
+    with pytest.raises(CodecError, match=r"column 'local' .* no time zone"):
+        row_times(table, "local")
 
 
 def test_an_inferred_schema_only_widens() -> None:

@@ -117,6 +117,12 @@ def from_arrow(table: pa.Table, form: Form) -> Any:
     if form is Form.POLARS:
         import polars as pl  # noqa: PLC0415 - only if the handler's hint is from Polars
 
+        for field in table.schema:
+            if "decimal256" in str(field.type):  # Polars would panic.
+                raise CodecError(
+                    f"Polars cannot hold column {field.name!r} of type {field.type}; convert it "
+                    "with schema=, or take a pyarrow.Table"
+                )
         return pl.from_arrow(table, rechunk=False)
     if form is Form.PANDAS:
         return _to_pandas(table)
@@ -140,6 +146,8 @@ def _from_polars(frame: Any) -> pa.Table:
     for name, kind in frame.schema.items():
         if kind.is_object():  # Polars would export the objects' addresses.
             raise TypeError(f"column {name!r} holds Python objects")
+        if "Int128" in str(kind):
+            raise TypeError(f"column {name!r} is {kind}, which Arrow lacks; cast it to Decimal")
     return frame.to_arrow()
 
 

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from itertools import chain
+from operator import itemgetter
 from typing import Any, NamedTuple
 
 import pyarrow as pa
@@ -18,6 +21,11 @@ from conveyor_sdk.values.json_forms import depicted, kind_name
 from conveyor_sdk.wire import record_pb2
 
 _PAYLOAD_HEAD_BYTES = 8
+_FEW_ROWS = 32
+_SIMPLE_TYPES = frozenset(
+    [pa.null(), pa.bool_(), pa.int32(), pa.int64(), pa.float64(), pa.string(), pa.large_string()]
+    + [pa.timestamp(unit, zone) for unit in ("s", "ms", "us") for zone in (None, "UTC")]
+)
 _TIME_RANGE_US = range(-62_135_596_800 * 10**6, 253_402_300_800 * 10**6)
 
 
@@ -49,7 +57,29 @@ def to_records(table: pa.Table, columns: Columns, inherited: bytes = b"") -> Jso
     """
     if not table.num_rows:
         return JsonRows([], [], {})
-    names, faults = table.column_names, dict[int, str]()
+    faults: dict[int, str] = {}
+    payloads = _few_payloads(table) or _payloads(table, faults)
+    others = _metadata(table, columns, inherited, faults)
+    room = RECORD_BYTES_MAX - _PAYLOAD_HEAD_BYTES
+    if max(map(len, payloads)) + max(map(len, others)) > room:
+        for row, (payload, other) in enumerate(zip(payloads, others, strict=True)):
+            if (size := len(payload) + len(other)) > room:
+                faults[row] = oversize_row(table.slice(row, 1), size)
+    return JsonRows(payloads, others, faults)
+
+
+def _few_payloads(table: pa.Table) -> list[bytes] | None:
+    """Encode a small table of simple types through Python, which has no cost per column."""
+    if table.num_rows > _FEW_ROWS or not _SIMPLE_TYPES.issuperset(table.schema.types):
+        return None
+    try:
+        return list(map(json_text.dumps, table.to_pylist()))
+    except (ValueError, OverflowError):
+        return None
+
+
+def _payloads(table: pa.Table, faults: dict[int, str]) -> list[bytes]:
+    names = table.column_names
     found = [texts(column) for column in table.columns]
     for place, name in enumerate(names):
         if found[place].null_count:
@@ -60,14 +90,7 @@ def to_records(table: pa.Table, columns: Columns, inherited: bytes = b"") -> Jso
                     f"column {name!r} has the value {found[place][row].as_py()[:60]}, which a "
                     "JSON record cannot hold; replace it with null, or take tables downstream"
                 )
-    payloads = objects(names, found, table.num_rows).cast(pa.large_binary()).to_pylist()
-    others = _metadata(table, columns, inherited, faults)
-    room = RECORD_BYTES_MAX - _PAYLOAD_HEAD_BYTES
-    if max(map(len, payloads)) + max(map(len, others)) > room:
-        for row, (payload, other) in enumerate(zip(payloads, others, strict=True)):
-            if (size := len(payload) + len(other)) > room:
-                faults[row] = oversize_row(table.slice(row, 1), size)
-    return JsonRows(payloads, others, faults)
+    return list(objects(names, found, table.num_rows).cast(pa.large_binary()).to_pylist())
 
 
 def oversize_row(row: pa.Table, size: int) -> str:
@@ -151,7 +174,7 @@ class TableBuilder:
 
     def __init__(self, schema: pa.Schema | None = None) -> None:
         self._declared = schema
-        self._inferred = pa.struct([])
+        self._inferred: dict[str, pa.DataType] = {}
         is_exact = schema is not None and any("decimal" in str(one) for one in schema.types)
         self._loads = json_text.loads_exact if is_exact else json_text.loads
 
@@ -162,11 +185,10 @@ class TableBuilder:
         while True:  # Repeated without the misfits, so that they do not widen the schema.
             kept = [place for place in range(len(rows)) if place not in faults]
             good = [rows[place] for place in kept]
-            kind = widened(self._inferred, good) if self._declared is None else self._declared
-            arrays = []
-            for field in kind:
+            columns = list(self._columns(good))
+            schema, arrays = pa.schema([field for field, _ in columns]), []
+            for field, values in columns:
                 name = field.name
-                values = [row.get(name) for row in good]
                 try:
                     arrays.append(field_array(values, field))
                 except MISFITS as error:
@@ -174,15 +196,30 @@ class TableBuilder:
                     for place in found or range(len(good)):
                         why = self._misfit(values[place], field) if found else f"{name}: {error}"
                         faults.setdefault(kept[place], why)
-            if len(arrays) == len(kind):
+            if len(arrays) == len(columns):
                 break
         if self._declared is None:
-            self._inferred = kind
-        table = pa.Table.from_arrays(arrays, schema=pa.schema(kind))
+            self._inferred = dict(zip(schema.names, schema.types, strict=True))
+        table = pa.Table.from_arrays(arrays, schema=schema)
         if not arrays:
             why = "the record has no fields, so the table would have no columns; declare schema="
             return Built(table, [], faults | dict.fromkeys(kept, why))
         return Built(table, kept, faults)
+
+    def _columns(self, rows: Sequence[dict[str, Any]]) -> Iterator[tuple[pa.Field, Sequence[Any]]]:
+        """Yield each column's declared or widened field, and its values."""
+        known, declared = self._inferred, self._declared
+        if declared is not None:
+            names = declared.names
+        elif known.keys() >= set().union(*rows):
+            names = list(known)
+        else:
+            names = list(dict.fromkeys(chain(known, *rows)))
+        for name, values in zip(names, _transposed(rows, names), strict=True):
+            if declared is None:
+                yield pa.field(name, widened(known.get(name, pa.null()), values)), values
+            else:
+                yield declared.field(name), values
 
     def _parsed(self, payloads: Sequence[bytes], faults: dict[int, str]) -> list[Any]:
         if self._loads is json_text.loads:
@@ -220,6 +257,13 @@ class TableBuilder:
             f"column {field.name!r} has the {origin} type {field.type}, which cannot hold "
             f"{depicted(value)[:100]}; correct the record, or {verb} schema="
         )
+
+
+def _transposed(rows: Sequence[dict[str, Any]], names: Sequence[str]) -> Sequence[Sequence[Any]]:
+    if rows and len(names) > 1:
+        with suppress(KeyError):  # Usually every record has every field.
+            return list(zip(*map(itemgetter(*names), rows), strict=True))
+    return [[row.get(name) for row in rows] for name in names]
 
 
 def _misfits(values: Sequence[Any], field: pa.Field, first: int) -> Iterator[int]:

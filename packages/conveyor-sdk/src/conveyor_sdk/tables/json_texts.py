@@ -54,6 +54,9 @@ def texts(column: pa.Array | pa.ChunkedArray, *, lenient: bool = False) -> pa.Ar
     if pa.types.is_null(values.type):
         return pa.repeat(_scalar("null"), len(values))
     found = _texts(values, lenient)
+    if not lenient and (pa.types.is_timestamp(values.type) or pa.types.is_date(values.type)):
+        # Arrow writes a placeholder for a year that it cannot format.
+        found = pc.if_else(pc.starts_with(found, '"<'), _scalar(None), found)
     return pc.if_else(values.is_valid(), found, _scalar("null")) if values.null_count else found
 
 
@@ -123,7 +126,9 @@ def _timestamps(values: pa.Array) -> pa.Array:
         seconds = pc.seconds_between(utc, local).dictionary_encode()
         names = pa.array(map(_offset, seconds.dictionary.to_pylist()), TEXT)
         offsets = names.take(seconds.indices)
-    return _joined('"', pc.replace_substring(_clock(local), " ", "T"), offsets, '"')
+    return _joined(
+        '"', pc.replace_substring(_clock(local), " ", "T", max_replacements=1), offsets, '"'
+    )
 
 
 def _offset(seconds: int) -> str:

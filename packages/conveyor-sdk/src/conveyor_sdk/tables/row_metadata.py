@@ -67,14 +67,19 @@ def _unquoted(text: str) -> str:
 def row_times(table: pa.Table, name: str) -> pa.Array:
     """Return each row's event time in microseconds, UTC. A row without one has null.
 
-    The column holds timestamps, dates, or ISO 8601 strings with an offset. Timestamps without a
-    time zone, and dates, are read as UTC.
+    The column holds timestamps with a time zone, ISO 8601 strings with an offset, or dates, which
+    begin at midnight UTC.
 
     Raises:
         CodecError: The column is missing or does not hold times.
     """
     values = column_of(table, name, "event_time")
     kind = values.type
+    if pa.types.is_timestamp(kind) and kind.tz is None:
+        raise CodecError(
+            f"column {name!r} cannot be the event time, because it has no time zone; add one, as "
+            f'in pyarrow.compute.assume_timezone(table["{name}"], "UTC")'
+        )
     try:
         if pa.types.is_timestamp(kind) and kind.unit == "ns":
             utc = values.cast(pa.timestamp("ns"))
@@ -82,7 +87,7 @@ def row_times(table: pa.Table, name: str) -> pa.Array:
         if pa.types.is_timestamp(kind) or pa.types.is_date(kind) or pa.types.is_null(kind):
             return values.cast(EVENT_TIME)
         if is_text(kind):
-            return values.cast(EVENT_TIME)
+            return _parsed(values)
         why = f"it has type {kind}"
     except pa.ArrowInvalid as error:
         why = str(error).partition(". If these")[0]
@@ -90,3 +95,10 @@ def row_times(table: pa.Table, name: str) -> pa.Array:
         f"column {name!r} cannot be the event time: {why}. Convert it to a timestamp with a time "
         "zone, or change event_time="
     )
+
+
+def _parsed(strings: pa.Array) -> pa.Array:
+    try:
+        return strings.cast(EVENT_TIME)
+    except pa.ArrowInvalid:  # Arrow rejects digits after the microseconds.
+        return pc.replace_substring_regex(strings, r"(\.\d{6})\d+", r"\1").cast(EVENT_TIME)

@@ -227,9 +227,14 @@ def _joined(batches: Sequence[Batch]) -> Iterator[Batch]:
     """Concatenate consecutive batches that have the same schema."""
     for _, run in itertools.groupby(batches, lambda batch: batch.received.schema):
         alike = list(run)
+        try:
+            table = pa.concat_tables([one.received for one in alike]).unify_dictionaries()
+        except pa.ArrowException:  # Together, the dictionaries may outgrow their index type.
+            yield from alike
+            continue
         yield replace(
             alike[0],
-            received=pa.concat_tables([one.received for one in alike]),
+            received=table,
             places=np.concatenate([one.places for one in alike]),
             rows=np.concatenate([one.rows for one in alike]),
         )
