@@ -43,6 +43,10 @@ ELECTION_TIMEOUT_MS, HEARTBEAT_INTERVAL_MS = 1000, 200
 RESTART_AFTER_SECONDS = 3.0
 PROBE_SECONDS = 0.05
 POLL_SECONDS = 0.25
+PAUSE_SECONDS = 0.6
+"""The source's pause after each table, divided by the number of months. Without it, a short run
+could finish before the kills.
+"""
 STALLED_SECONDS = 120.0
 COUNTERS_SECONDS = 15.0
 
@@ -123,6 +127,7 @@ class Demo:
         environment = {
             "FLIGHTS_DATA": str(data),
             "FLIGHTS_MONTHS": str(self.months),
+            "FLIGHTS_PAUSE_SECONDS": str(PAUSE_SECONDS / self.months if self.faults else 0),
             "WAREHOUSE_DATABASE": str(self.database),
             "HEARTBEAT_INTERVAL_SECS": "1",  # Heartbeats carry the view's counters.
         }
@@ -197,14 +202,12 @@ class Demo:
             await asyncio.sleep(POLL_SECONDS)
 
     async def count_written(self) -> int:
-        """Return the number of deliveries in the sink's database."""
+        """Return the number of rows in the sink's database."""
         if not self.database.exists():
             return 0
         async with aiosqlite.connect(f"file:{self.database}?mode=ro", uri=True) as connection:
             try:
-                [(written,)] = await connection.execute_fetchall(
-                    "SELECT max(rowid) FROM deliveries"
-                )
+                [(written,)] = await connection.execute_fetchall("SELECT max(rowid) FROM flights")
             except aiosqlite.OperationalError:
                 return 0
         return written or 0
@@ -227,7 +230,7 @@ class Demo:
         self.scene.event("the pipeline has completed")
 
     async def read_counters(self, admin: RouterAdminClient) -> None:
-        """Copy Conveyor's counts of read and filtered records into the report.
+        """Copy Conveyor's counts of read, filtered and redelivered rows into the report.
 
         Sidecars report counters with their heartbeats, so the final values can lag by one
         heartbeat.
@@ -238,6 +241,7 @@ class Demo:
             stages = {stage.stage: stage.total for stage in status.stages}
             self.report.records_read = stages["flights"].records_out
             self.report.filtered = stages["drop-cancelled"].filtered
+            self.report.redelivered = sum(one.retried + one.duplicates for one in stages.values())
             settled = (
                 self.report.records_read - self.report.filtered == await self.count_written()
                 and not any(total.open_records for total in stages.values())
@@ -410,7 +414,7 @@ def main(
         sys.exit(1)
     report = demo.report
     report.written, report.lost = verdict.written, verdict.lost
-    report.duplicated, report.redelivered = verdict.duplicated, verdict.redelivered
+    report.duplicated = verdict.duplicated
     report.records_per_second = round(report.records_read / report.seconds, 1)
     problems = problems_of(demo, verdict)
     summary(console, demo, verdict)

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any
+import pyarrow as pa
 
 from conveyor_sdk import run, transform
 
-Flight = dict[str, Any]
 
-
-@transform(name="drop-cancelled", version="1")
-def drop_cancelled(flights: list[Flight]) -> list[Flight | None]:
-    """Return the batch with None in place of each cancelled flight."""
-    return [flight if flight["dep_time"] is not None else None for flight in flights]
+@transform(name="drop-cancelled", version="2")
+def drop_cancelled(flights: pa.Table) -> pa.Table:
+    """Return the flights that departed."""
+    return flights.filter(flights["dep_time"].is_valid())
 
 
 if __name__ == "__main__":

@@ -10,11 +10,10 @@ import csv
 import os
 from functools import cache
 from pathlib import Path
-from typing import Any
+
+import polars as pl
 
 from conveyor_sdk import Context, run, transform
-
-Flight = dict[str, Any]
 
 
 @cache
@@ -24,20 +23,18 @@ def names(path: Path, code: str) -> dict[str, str]:
         return {row[code]: row["name"] for row in csv.DictReader(file)}
 
 
-@transform(name="enrich", version="1")
-def enrich(flights: list[Flight], ctx: Context) -> list[Flight]:
-    """Add four fields to each flight. An unknown code gets None as its name."""
+@transform(name="enrich", version="2")
+def enrich(flights: pl.DataFrame, ctx: Context) -> pl.DataFrame:
+    """Add four columns. An unknown code gets null as its name."""
     data = Path(ctx.config.get("data") or os.environ["FLIGHTS_DATA"])
     airlines = names(data / "airlines.csv", "carrier")
     airports = names(data / "airports.csv", "faa")
-    for flight in flights:
-        departure, arrival = flight["dep_delay"], flight["arr_delay"]
-        known = departure is not None and arrival is not None
-        flight["airline_name"] = airlines.get(flight["carrier"])
-        flight["origin_name"] = airports.get(flight["origin"])
-        flight["dest_name"] = airports.get(flight["dest"])
-        flight["delay_recovered"] = departure - arrival if known else None
-    return flights
+    return flights.with_columns(
+        airline_name=pl.col("carrier").replace_strict(airlines, default=None),
+        origin_name=pl.col("origin").replace_strict(airports, default=None),
+        dest_name=pl.col("dest").replace_strict(airports, default=None),
+        delay_recovered=pl.col("dep_delay") - pl.col("arr_delay"),
+    )
 
 
 if __name__ == "__main__":

@@ -1,33 +1,29 @@
-"""A bounded source of flights, with one partition per month.
+"""A bounded source of flights as Arrow tables, with one partition per month.
 
 It reads `flights.csv` from the directory in the manifest's `data` setting or the environment
-variable FLIGHTS_DATA. FLIGHTS_MONTHS (default 12) limits the number of months. A record's offset is
-its row number within the month, so a flight keeps its record ID when it is replayed after a crash.
-The optional `event_time` setting names the column to use as the event time.
+variable FLIGHTS_DATA. FLIGHTS_MONTHS (default 12) limits the number of months, and
+FLIGHTS_PAUSE_SECONDS (default 0) is a pause after each table. A row's offset is its number within
+the month, so the source can resume at any row.
 """
 
 from __future__ import annotations
 
 import asyncio
-import csv
 import os
 import threading
 from collections.abc import AsyncIterator
-from datetime import datetime
 from functools import cache
-from itertools import islice
 from pathlib import Path
 
-from conveyor_sdk import Context, Record, run, source
+import pyarrow as pa
+import pyarrow.compute as pc
+from pyarrow import csv
 
-TEXT = {"carrier", "tailnum", "origin", "dest", "time_hour"}
-MONTH_COLUMN = 1
-ROWS_PER_STEP = 1_000
+from conveyor_sdk import Context, run, source
 
-Flight = dict[str, str | int | None]
-Index = tuple[list[str], dict[str, list[tuple[int, int]]]]
+ROWS_PER_TABLE = 2_000
 
-indexing = threading.Lock()
+reading = threading.Lock()
 
 
 def months() -> list[str]:
@@ -36,64 +32,38 @@ def months() -> list[str]:
 
 
 @cache
-def lines_by_month(path: Path) -> Index:
-    """Return the column names, and the byte ranges of each month's rows."""
-    places: dict[str, list[tuple[int, int]]] = {}
-    with path.open("rb") as file:
-        columns = file.readline().decode().strip().split(",")
-        current, start, position = "", file.tell(), file.tell()
-        for line in file:
-            month = line.split(b",", MONTH_COLUMN + 1)[MONTH_COLUMN].decode().zfill(2)
-            if month != current:
-                if current:
-                    places.setdefault(current, []).append((start, position))
-                current, start = month, position
-            position += len(line)
-        if current:
-            places.setdefault(current, []).append((start, position))
-    return columns, places
+def year_in(path: Path) -> pa.Table:
+    """Read the whole file, in which NA means null."""
+    options = csv.ConvertOptions(
+        column_types={"time_hour": pa.string()}, null_values=["NA"], strings_can_be_null=True
+    )
+    return csv.read_csv(path, convert_options=options)
 
 
-def indexed(path: Path) -> Index:
-    """Return the index, building it only once if several partitions start together."""
-    with indexing:
-        return lines_by_month(path)
+def month_in(path: Path, month: int) -> pa.Table:
+    """Return the flights of one month. The file is read once, for all partitions."""
+    with reading:
+        year = year_in(path)
+    return year.filter(pc.equal(year["month"], month))
 
 
-def parsed(columns: list[str], kinds: list[type[str] | type[int]], values: list[str]) -> Flight:
-    """Parse one row: NA becomes None, and all but the text columns become integers."""
-    return {
-        column: None if value == "NA" else kind(value)
-        for column, kind, value in zip(columns, kinds, values, strict=True)
-    }
-
-
-def timed(flight: Flight, column: str) -> Record[Flight]:
-    """Return the flight as a record whose event time is taken from `column`."""
-    return Record(flight, event_time=datetime.fromisoformat(str(flight[column])))
-
-
-@source(name="flights", partitions=months, bounded=True, stable_offsets=True, version="1")
+@source(
+    name="flights",
+    partitions=months,
+    bounded=True,
+    stable_offsets=True,
+    event_time="time_hour",
+    version="2",
+)
 async def flights(
     partition: str, resume: int | None, ctx: Context
-) -> AsyncIterator[tuple[Flight | Record[Flight], int]]:
+) -> AsyncIterator[tuple[pa.Table, int]]:
     """Yield the flights of one month, starting at row `resume`."""
     path = Path(ctx.config.get("data") or os.environ["FLIGHTS_DATA"]) / "flights.csv"
-    columns, places = await asyncio.to_thread(indexed, path)
-    kinds = [str if column in TEXT else int for column in columns]
-    timed_by, offset = ctx.config.get("event_time"), 0
-    with path.open("rb") as file:
-        for start, end in places.get(partition, []):
-            file.seek(start)
-            lines = file.read(end - start).decode().splitlines()
-            skipped = min(max((resume or 0) - offset, 0), len(lines))
-            offset += skipped
-            rows = csv.reader(lines[skipped:])
-            while step := list(islice(rows, ROWS_PER_STEP)):
-                for values in step:
-                    flight = parsed(columns, kinds, values)
-                    yield timed(flight, timed_by) if timed_by else flight, offset
-                    offset += 1
+    month = await asyncio.to_thread(month_in, path, int(partition))
+    for offset in range(resume or 0, month.num_rows, ROWS_PER_TABLE):
+        yield month.slice(offset, ROWS_PER_TABLE), offset
+        await asyncio.sleep(float(os.environ.get("FLIGHTS_PAUSE_SECONDS", "0")))
 
 
 if __name__ == "__main__":

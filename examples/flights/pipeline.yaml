@@ -3,7 +3,7 @@ apiVersion: conveyor/v1
 kind: Pipeline
 metadata: {name: flights}
 spec:
-  delivery: effectively-once    # The source has stable offsets and the sink is idempotent.
+  delivery: exactly-once    # The source has stable offsets and the sink has a destination.
   stages:
     - {id: flights,        source: flights}
     - {id: drop-cancelled, transform: drop-cancelled}

@@ -32,7 +32,6 @@ class Verdict:
         written: The number of rows in the table.
         lost: Expected keys that have no row.
         duplicated: Rows in excess of one per expected key.
-        redelivered: Deliveries to the sink in excess of one per key.
         different: Rows whose values differ from the file.
         differences: Descriptions of the first few differing rows.
     """
@@ -41,7 +40,6 @@ class Verdict:
     written: int = 0
     lost: int = 0
     duplicated: int = 0
-    redelivered: int = 0
     different: int = 0
     differences: list[str] = field(default_factory=list)
 
@@ -124,9 +122,5 @@ def verify(archive: Path, database: Path, months: int) -> Verdict:
                 ]
                 verdict.differences.append(f"{key}: {', '.join(wrong)}")
     verdict.lost = len(expected) - len(seen)
-    deliveries, keys = connection.execute(
-        "SELECT count(*), count(DISTINCT key) FROM deliveries"
-    ).fetchone()
-    verdict.redelivered = deliveries - keys
     connection.close()
     return verdict
