@@ -6,6 +6,7 @@ import gzip
 import json
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
+from pathlib import Path
 from unittest.mock import patch
 
 import pyarrow as pa
@@ -117,6 +118,14 @@ def test_a_late_column_is_typed_or_reported_but_never_dropped(written):
     assert not read(jsonl_tables, path, schema=pa.schema({"c": pa.bool_()}))[1]
     with pytest.raises(Busy, match="has no column 'd'; it has a, b"):
         read(jsonl_tables, path, columns=["d"])
+
+
+def test_unselected_columns_cannot_break_a_line(written):
+    """Arrow's inference loses leading nulls of lists, and overflows the stack on deep values."""
+    deep = "[" * 100_000 + "]" * 100_000
+    path = written(f'{{"o":{{"l":[null,1]}},"z":[null,1]}}\n{{"z":{deep}}}\n')
+    rows, bad, _ = read(jsonl_tables, path, columns=["o"])
+    assert (values(rows), bad) == ([{"o": {"l": [None, 1]}}, {"o": None}], [])
 
 
 JSON_LINES = st.sampled_from(
@@ -317,3 +326,14 @@ def test_bad_lines_become_dead_letters_even_if_the_source_filters(written):
     assert result.written == [{"n": 2}, {"n": 5}]
     assert [letter.detail for letter in result.dead_letters] == ['{"n":"three"}', '{"n"']
     assert not list(jsonl_tables(path, result.positions["0"]))
+
+
+def test_the_sample_in_the_manual(tmp_path, monkeypatch):
+    page = (Path(__file__).parents[4] / "docs/files.md").read_text()
+    sample = {}
+    exec(page.split('```python title="flights.py"')[1].split("```")[0], sample)
+    monkeypatch.chdir(tmp_path)
+    row = {"origin": "EWR", "time_hour": "2013-01-01T10:00:00Z", "dep_delay": 2}
+    Path("flights.jsonl").write_text(json.dumps({"year": 2013} | row))
+    (written,) = run_pipeline(sample["flights"]).written
+    assert written == row | {"time_hour": datetime(2013, 1, 1, 10, tzinfo=UTC)}

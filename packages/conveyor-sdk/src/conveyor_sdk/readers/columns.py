@@ -61,6 +61,9 @@ def selected(
                 f"has no column {name!r}; it has {', '.join(found.names[:_NAMES_SHOWN])}. "
                 f"Correct columns= or schema={advice}"
             )
+    for name in columns or found.names:
+        if len(found.get_all_field_indices(name)) > 1:
+            raise UnreadableError(f"has two columns named {name!r}. Select others with columns=")
     return pa.schema(fields.get(name) or found.field(name) for name in columns or found.names)
 
 

@@ -15,7 +15,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.json
 
-from conveyor_sdk.readers.columns import bisected, converted
+from conveyor_sdk.readers.columns import UnreadableError, bisected, converted
 from conveyor_sdk.readers.jsonl.blocks import Block
 from conveyor_sdk.readers.jsonl.inference import is_rounded, loads_exactly
 from conveyor_sdk.readers.line_arrays import joined, line_array, line_bounds
@@ -28,6 +28,7 @@ from conveyor_sdk.readers.row_offsets import (
 )
 
 _LONG_NUMBER = r"[:,\[]\s*-?(\d{16}|[1-9][\d.]{18}|0\.0*[1-9]\d{17})"
+_DEPTH_MAX = 500
 _EIGHT_TRUE = 0x0101010101010101
 _PARSED_NATIVELY = (
     pa.types.is_null,
@@ -130,6 +131,8 @@ class BlockParser:
     def _table(self, lines: pa.Array) -> pa.Table:
         others = "error" if not self._skips_others else "infer" if self._structs else "ignore"
         try:
+            if others == "infer" and _may_be_deep(lines):
+                raise pa.ArrowInvalid("Arrow's type inference could overflow the stack")
             table = _read(lines, self._parsed, others)
         except pa.ArrowInvalid:
             if others != "infer" or len(lines) > 1:
@@ -169,7 +172,7 @@ class BlockParser:
             try:
                 _read(line, pa.schema([field]), "ignore").validate(full=True)
             except pa.ArrowInvalid as error:
-                why = re.sub(r"^JSON parse error: | in row 0$", "", str(error))
+                why = re.sub(r"^JSON parse error: |\.? in row 0$", "", str(error))
                 return (
                     f"column {field.name!r} is not a valid {self._schema.field(field.name).type}: "
                     f"{why:.200}. Correct the line, or declare another type with schema="
@@ -187,6 +190,12 @@ def _read(lines: pa.Array, schema: pa.Schema, others: str) -> pa.Table:
     if len(table) != len(lines):
         raise pa.ArrowInvalid("a line has several objects")
     return table
+
+
+def _may_be_deep(lines: pa.Array) -> bool:
+    long = lines.filter(pc.greater(pc.binary_length(lines), _DEPTH_MAX))
+    opened = pc.add(pc.count_substring(long, "["), pc.count_substring(long, "{"))
+    return bool(pc.any(pc.greater(opened, _DEPTH_MAX)).as_py())
 
 
 def _with_long_numbers(octets: Any, bounds: Offsets, lines: pa.Array) -> list[int]:
@@ -214,11 +223,13 @@ def _as_object(line: bytes) -> dict[str, Any]:
 
 
 def _is_list(kind: pa.DataType) -> bool:
-    return bool(pa.types.is_list(kind) or pa.types.is_large_list(kind))
+    return isinstance(kind, pa.ListType | pa.LargeListType | pa.FixedSizeListType)
 
 
 def _parsed_type(kind: pa.DataType) -> pa.DataType:
     """Return the type to parse as. Arrow's JSON parser would take a naive time for UTC."""
+    if pa.types.is_map(kind) or pa.types.is_union(kind):
+        raise UnreadableError(f"cannot be read as {kind}. Declare a struct in schema= instead")
     if pa.types.is_struct(kind):
         return pa.struct((field.name, _parsed_type(field.type)) for field in kind)
     if _is_list(kind):
