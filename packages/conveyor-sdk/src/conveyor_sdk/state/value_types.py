@@ -104,7 +104,7 @@ class DeclaredType(ValueType):
     def stored(self, value: object) -> tuple[str, Any]:
         """See `ValueType`."""
         try:
-            text = json_text.dumps(value).decode()
+            text = str(value) if type(value) is int else json_text.dumps(value).decode()
         except (TypeError, ValueError, RecursionError) as error:
             raise self._rejected(value, fault_in(value) or text_of(error)) from error
         if value is None or type(value) is self._exact:

@@ -8,6 +8,7 @@ Without orjson, the standard library handles everything.
 
 from __future__ import annotations
 
+import dataclasses
 import functools
 import json
 import math
@@ -26,7 +27,8 @@ except ImportError:  # orjson has no wheel for this platform.
     orjson = None  # type: ignore[assignment]
 
 _SCALARS = frozenset({str, int, bool, type(None), UUID})
-_DATED = frozenset({str, int, bool, type(None), date, datetime})
+_BASES = (str, int, float, list, tuple, dict)
+_FLAT = frozenset({str, int, bool, type(None), date, datetime})
 _ZEROS_FOR_DIGITS = bytes(48 if chr(byte).isdigit() else byte for byte in range(128)) + bytes(128)
 _LONG_NUMBER = b"0" * 19
 
@@ -53,7 +55,7 @@ def dumps(value: object) -> bytes:
         try:
             text = orjson.dumps(value, None, _OPTIONS)
         except (TypeError, ValueError, RecursionError):
-            if type(value) is dict and (row := _dated_row(value)) is not None:
+            if (row := _flat_row(value)) is not None:
                 return row
         else:
             if text.find(b"null") < 0 or _is_finite(value):
@@ -65,17 +67,33 @@ def dumps(value: object) -> bytes:
         return _encode(with_text_keys(value)).encode()
 
 
-def _dated_row(row: dict[Any, Any]) -> bytes | None:
-    """Encode a flat dictionary with times, such as a window's result; None if it is anything else.
+def _flat_row(value: Any) -> bytes | None:
+    """Encode a flat dataclass, or a flat dictionary with times; None if it is anything else.
 
-    Floats are excluded, because the standard library writes their exponents differently.
+    The result equals the standard library's, which writes the exponents of floats differently.
     """
-    if not _DATED.issuperset(map(type, row.values())):
-        return None
+    kind = type(value)
+    if kind is not dict:
+        if (names := _field_names(kind)) is None:
+            return None
+        value = {name: getattr(value, name) for name in names}
+    for item in value.values():
+        if type(item) not in _FLAT and not (
+            type(item) is float and (item == 0 or 1e-4 <= abs(item) < 1e15)
+        ):
+            return None
     try:
-        return b"".join((orjson.dumps(row, form_of, _OPTIONS), b""))
+        return b"".join((orjson.dumps(value, form_of, _OPTIONS), b""))
     except TypeError:
         return None
+
+
+@functools.lru_cache(maxsize=256)
+def _field_names(kind: type) -> list[str] | None:
+    """Return the fields of a dataclass, unless JSON encodes it as a type that it inherits from."""
+    if not dataclasses.is_dataclass(kind) or issubclass(kind, _BASES):
+        return None
+    return [field.name for field in dataclasses.fields(kind)]
 
 
 def loads(text: bytes) -> object:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import enum
 import random
 from collections import Counter
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from pathlib import Path
@@ -18,6 +20,7 @@ from conveyor_sdk.carrier import native
 from conveyor_sdk.clock import TICK
 from conveyor_sdk.destinations import SqliteDatabase
 from conveyor_sdk.handlers.calls.record_requests import TransformRequest
+from conveyor_sdk.handlers.transactional.handler_loop import HandlerLoop, leaving_no_tasks
 from conveyor_sdk.handlers.transactional.item_outputs import ItemOutputs
 from conveyor_sdk.record import other_fields
 from conveyor_sdk.state import State, tumbling
@@ -29,6 +32,12 @@ from conveyor_sdk.testing import run_pipeline, source_of
 from conveyor_sdk.values import json_text
 from conveyor_sdk.values.typed_values import maker_for
 from conveyor_sdk.wire import record_pb2
+
+
+@dataclass
+class Row:
+    item: object
+    number: float
 
 
 class Level(enum.IntEnum):
@@ -86,10 +95,35 @@ def test_a_row_with_times_is_encoded_as_by_the_standard_library() -> None:
     for _ in range(1_000):
         row = {chance.choice(["a", "ü", 1, time]): chance.choice(items) for _ in range(2)}
         row["time"] = chance.choice([time, time.replace(microsecond=0, tzinfo=None)])
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(json_text, "orjson", None)
-            expected = outcome(json_text.dumps, row)
-        assert outcome(json_text.dumps, row) == expected
+        number = chance.choice([-1, 1]) * 10 ** chance.uniform(-6, 18)
+        numbers = [number, float(round(number)), 1e-4, 1e15]
+        for value in (row, Row(chance.choice(items), chance.choice(numbers))):
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr(json_text, "orjson", None)
+                expected = outcome(json_text.dumps, value)
+            assert outcome(json_text.dumps, value) == expected
+
+
+def test_no_task_outlives_its_record_whether_or_not_the_handler_suspends() -> None:
+    chance, tasks = random.Random(1), []
+
+    async def handler(starts: int) -> None:
+        assert all(task.done() for task in tasks)
+        for _ in range(starts):
+            start = chance.choice([asyncio.Task, asyncio.create_task, asyncio.ensure_future])
+            tasks.append(start(asyncio.Event().wait()))
+        if chance.random() < 0.3:
+            await asyncio.sleep(0)
+
+    async def call() -> None:
+        for _ in range(50):
+            await leaving_no_tasks(handler)(chance.choice([0, 0, 1, 2]))
+
+    loop = HandlerLoop()
+    for _ in range(3):
+        loop.run(call())
+    assert len(tasks) > 50
+    assert all(task.cancelled() for task in tasks)
 
 
 @pytest.mark.skipif(not native.COMPILED, reason="the loops are not compiled here")

@@ -22,6 +22,37 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 
+class _WatchedLoop(asyncio.SelectorEventLoop):
+    """A loop that lists its tasks only when they may have changed, because that is slow.
+
+    A new task either schedules its first step or, if it starts eagerly, waits for a new future.
+    """
+
+    tasks: set[asyncio.Task[Any]] | None = None
+
+    def call_soon(self, *arguments: Any, **options: Any) -> asyncio.Handle:  # type: ignore[override]
+        self.tasks = None
+        return super().call_soon(*arguments, **options)
+
+    def create_task(self, *arguments: Any, **options: Any) -> asyncio.Task[Any]:
+        self.tasks = None
+        return super().create_task(*arguments, **options)
+
+    def create_future(self) -> asyncio.Future[Any]:
+        self.tasks = None
+        return super().create_future()
+
+
+def _all_tasks() -> set[asyncio.Task[Any]]:
+    """Return the running loop's tasks. Some of them may have finished."""
+    loop = asyncio.get_running_loop()
+    if not isinstance(loop, _WatchedLoop):
+        return asyncio.all_tasks()
+    if loop.tasks is None:
+        loop.tasks = asyncio.all_tasks()
+    return loop.tasks
+
+
 class HandlerLoop:
     """An event loop that any thread may run, but only one at a time."""
 
@@ -31,7 +62,7 @@ class HandlerLoop:
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine to completion and return its result."""
         if self._loop is None:
-            self._loop = asyncio.new_event_loop()
+            self._loop = _WatchedLoop()
             weakref.finalize(self, _close, self._loop)
         return self._loop.run_until_complete(coroutine)
 
@@ -40,20 +71,22 @@ def leaving_no_tasks(function: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap an async function or generator so that its tasks are cancelled when it ends."""
 
     async def awaited(value: object, **given: object) -> object:
-        before = asyncio.all_tasks()
+        before = _all_tasks()
         try:
             return await function(value, **given)
         finally:
-            await _cancel_all_but(before)
+            if _all_tasks() is not before:
+                await _cancel_all_but(before)
 
     async def iterated(value: object, **given: object) -> AsyncIterator[object]:
-        before = asyncio.all_tasks()
+        before = _all_tasks()
         try:
             async with aclosing(function(value, **given)) as results:
                 async for result in results:
                     yield result
         finally:
-            await _cancel_all_but(before)
+            if _all_tasks() is not before:
+                await _cancel_all_but(before)
 
     return iterated if inspect.isasyncgenfunction(function) else awaited
 
