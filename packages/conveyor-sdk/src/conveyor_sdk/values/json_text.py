@@ -72,7 +72,7 @@ def _flat_row(value: Any) -> bytes | None:
 
     The result equals the standard library's, which writes the exponents of floats differently.
     """
-    kind = type(value)
+    kind: type = type(value)
     if kind is not dict:
         if (names := _field_names(kind)) is None:
             return None
