@@ -14,6 +14,14 @@ import numpy as np
 import pyarrow as pa
 
 from conveyor_sdk.state.window_kinds import LocalDays, Regular, WindowKind
+from conveyor_sdk.tables.operators.base import (
+    AFTER_ALL,
+    BEFORE_ALL,
+    Operator,
+    Rows,
+    Step,
+    Unfinished,
+)
 from conveyor_sdk.tables.operators.chunks import DUE, STEP_ROWS, Shelf, due
 from conveyor_sdk.tables.operators.keys import (
     Groups,
@@ -24,14 +32,6 @@ from conveyor_sdk.tables.operators.keys import (
     shared_ids,
 )
 from conveyor_sdk.tables.operators.measures import Measure
-from conveyor_sdk.tables.operators.base import (
-    AFTER_ALL,
-    BEFORE_ALL,
-    Operator,
-    Rows,
-    Step,
-    Unfinished,
-)
 from conveyor_sdk.tables.operators.partials import END, START, WINDOW_COLUMNS, Partials, with_times
 from conveyor_sdk.tables.row_metadata import Columns
 
@@ -154,7 +154,7 @@ class Tumbling(Aggregation):
 class Sliding(Aggregation):
     """Overlapping windows.
 
-    A partial result is stored once for all its windows: those with an end from `DUE` to `END`. It is
+    A partial result is stored once for all its windows: those that end from `DUE` to `END`. It is
     copied to each window when that closes.
     """
 

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 import numpy as np
 import pyarrow as pa
 
+from conveyor_sdk.tables.operators.base import Operator, Rows, Step
 from conveyor_sdk.tables.operators.chunks import DUE, due
 from conveyor_sdk.tables.operators.keys import (
     Groups,
@@ -19,7 +20,6 @@ from conveyor_sdk.tables.operators.keys import (
     shared_ids,
     within_reach,
 )
-from conveyor_sdk.tables.operators.base import Operator, Rows, Step
 from conveyor_sdk.tables.row_metadata import Columns
 
 _SEEN = "seen"

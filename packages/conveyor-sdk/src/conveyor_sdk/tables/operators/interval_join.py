@@ -13,6 +13,7 @@ import numpy as np
 import pyarrow as pa
 
 from conveyor_sdk.errors import Reject
+from conveyor_sdk.tables.operators.base import Operator, Rows, Step, unused_name
 from conveyor_sdk.tables.operators.chunks import DUE, STEP_ROWS, due
 from conveyor_sdk.tables.operators.keys import (
     Integers,
@@ -22,7 +23,6 @@ from conveyor_sdk.tables.operators.keys import (
     shared_ids,
     within_reach,
 )
-from conveyor_sdk.tables.operators.base import Operator, Rows, Step, unused_name
 from conveyor_sdk.tables.row_metadata import Columns
 
 _LEFT, _RIGHT = "left", "right"
@@ -118,7 +118,7 @@ class IntervalJoin(Operator):
             for _, _, begin, end in self._matches(step, _LEFT, table):
                 is_alone &= begin == end
             self._emit(step, table.filter(is_alone), None)
-        # Rows that remain in a partly expired chunk are harmless, because only late rows match them.
+        # Expired rows that remain in a chunk are harmless, because only late rows match them.
         if not self._is_outer:
             left.drop(expired, whole_chunks=True)
         earliest = min(step.until, left.first if self._is_outer else expired + 1)

@@ -17,6 +17,13 @@ import pyarrow.compute as pc
 
 Integers: TypeAlias = npt.NDArray[np.int64]
 Mask: TypeAlias = npt.NDArray[np.bool_]
+INTEGER_SUM = pa.decimal128(38, 0)
+"""Arrow's sums wrap around silently, so integers are summed in a type that no input can fill."""
+_DENSE = 4
+"""Integer keys are numbered without hashing if their range is at most this many times the rows."""
+_INT64 = np.iinfo(np.int64)
+_UFUNCS = {"sum": (np.add, 0), "min": (np.minimum, _INT64.max), "max": (np.maximum, _INT64.min)}
+"""The NumPy function and the neutral element for each of Arrow's aggregate functions."""
 
 
 def integers(column: pa.Array | pa.ChunkedArray) -> Integers:
@@ -52,6 +59,14 @@ def key_ids(columns: Iterable[pa.Array | pa.ChunkedArray], rows: int) -> Integer
 
 
 def _codes(column: pa.Array) -> tuple[Integers, int]:
+    if pa.types.is_signed_integer(column.type) and len(column) and not column.null_count:
+        values = integers(column)
+        low = int(values.min())
+        if (span := int(values.max()) - low + 1) <= _DENSE * len(values):  # No hashing needed.
+            occurs = np.zeros(span, np.bool_)
+            occurs[values - low] = True
+            ranks = np.cumsum(occurs)
+            return ranks[values - low] - 1, int(ranks[-1])
     encoded = column.dictionary_encode(null_encoding="encode")
     return integers(encoded.indices), len(encoded.dictionary)
 
@@ -121,7 +136,7 @@ class Groups:
 
     def lowest(self, values: Integers) -> Integers:
         """Return each group's minimum."""
-        found = np.full(self.count, np.iinfo(np.int64).max)
+        found = np.full(self.count, _INT64.max)
         np.minimum.at(found, self.ids, values)
         return found
 
@@ -130,9 +145,16 @@ class Groups:
         return -self.lowest(-values)
 
     def reduce(self, column: pa.Array, function: str) -> pa.Array:
-        """Apply one of Arrow's grouped aggregate functions to each group."""
+        """Return each group's `sum`, `min` or `max`, or null if it has no values."""
         if pa.types.is_null(column.type):
             return pa.nulls(self.count)
+        if (values := _small_integers(column, is_summed=function == "sum")) is not None:
+            ids = self.ids[np.asarray(column.is_valid())] if column.null_count else self.ids
+            ufunc, neutral = _UFUNCS[function]
+            results = np.full(self.count, neutral)
+            ufunc.at(results, ids, values)
+            is_empty = np.bincount(ids, minlength=self.count) == 0
+            return pa.array(results, mask=is_empty).cast(column.type)
         rows = pa.table({"id": self.ids, "value": column})
         found = rows.group_by("id", use_threads=False).aggregate([("value", function)])
         return whole(found[f"value_{function}"]).take(np.argsort(integers(found["id"])))
@@ -149,3 +171,15 @@ class Groups:
         """Return a list for each group, of the `values` that have its number in `ids`."""
         offsets = np.append(0, np.cumsum(np.bincount(ids, minlength=self.count)))
         return pa.LargeListArray.from_arrays(offsets, values.take(np.argsort(ids, kind="stable")))
+
+
+def _small_integers(column: pa.Array, *, is_summed: bool) -> Integers | None:
+    """Return the values that are not null, if NumPy can reduce them exactly. That is faster."""
+    if not (pa.types.is_signed_integer(column.type) or column.type == INTEGER_SUM):
+        return None
+    try:
+        values = integers(column.drop_null().cast(pa.int64()))
+    except pa.ArrowInvalid:
+        return None
+    largest = max(int(values.max(initial=0)), -int(values.min(initial=0)))
+    return None if is_summed and largest * len(values) > _INT64.max else values

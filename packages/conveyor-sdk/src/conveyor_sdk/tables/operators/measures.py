@@ -19,11 +19,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from conveyor_sdk.errors import DefinitionError, Reject
-from conveyor_sdk.tables.operators.keys import Groups, Integers, integers, key_ids
+from conveyor_sdk.tables.operators.keys import INTEGER_SUM, Groups, Integers, integers, key_ids
 
 Parts = Sequence[pa.Array]
-_INTEGER_SUM = pa.decimal128(38, 0)
-"""Arrow's sums wrap around silently, so they are computed in types that no input can fill."""
 _DECIMAL_DIGITS = 38
 _DECIMAL_SUM_DIGITS = 76
 
@@ -83,9 +81,9 @@ class _Total(Measure):
     def start(self, values: pa.Array, times: Integers) -> Parts:
         kind = values.type
         if pa.types.is_boolean(kind) or pa.types.is_duration(kind):
-            return [values.cast(pa.int64()).cast(_INTEGER_SUM)]
+            return [values.cast(pa.int64()).cast(INTEGER_SUM)]
         if pa.types.is_integer(kind):
-            return [values.cast(_INTEGER_SUM)]
+            return [values.cast(INTEGER_SUM)]
         if pa.types.is_decimal(kind) and kind.precision <= _DECIMAL_DIGITS:
             return [values.cast(pa.decimal256(_DECIMAL_SUM_DIGITS, kind.scale))]
         if pa.types.is_floating(kind):

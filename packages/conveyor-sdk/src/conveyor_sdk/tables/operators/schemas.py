@@ -17,11 +17,11 @@ _FAMILIES = (
     pa.types.is_floating,
     pa.types.is_decimal,
     pa.types.is_timestamp,
-    pa.types.is_duration,
     pa.types.is_nested,
     is_text,
     is_bytes,
 )
+"""Types widen only within one of these. Durations do not, because their sums store no unit."""
 
 
 def plain(schema: pa.Schema) -> pa.Schema:

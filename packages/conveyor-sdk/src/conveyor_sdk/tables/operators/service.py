@@ -26,11 +26,11 @@ from conveyor_sdk.state.backends.state_table import Entry
 from conveyor_sdk.state.name_kinds import RETRY_AFTER_S, KindChanged
 from conveyor_sdk.state.window_kinds import moment_of, tumbling
 from conveyor_sdk.tables.frames import Keyed
+from conveyor_sdk.tables.operators.base import AFTER_ALL, BEFORE_ALL, Operator, Rows, Step
 from conveyor_sdk.tables.operators.chunks import ChunkCache, ChunkStore, from_text, to_text
 from conveyor_sdk.tables.operators.keys import integers
-from conveyor_sdk.tables.operators.base import AFTER_ALL, BEFORE_ALL, Operator, Rows, Step
 from conveyor_sdk.tables.operators.outbox import EMITTED_BYTES, Room
-from conveyor_sdk.tables.row_metadata import row_times
+from conveyor_sdk.tables.row_metadata import Columns, row_times
 from conveyor_sdk.wire import tables_pb2
 
 _CHUNKS, _UNFINISHED = "table chunks", "unfinished windows"
@@ -49,7 +49,7 @@ class OperatorTransform(DatabaseTableTransform):
     Args:
         name: The service name.
         operator: What it computes.
-        time_column: The column with the event times. If None, it is the one that the input declares.
+        time_column: The column with the event times. Defaults to that of the input.
         lateness: How far the operator stays behind the watermark, in microseconds.
         database: Stores the state; see `transform`.
         schema: The declared schema of the input.
@@ -123,7 +123,8 @@ class OperatorTransform(DatabaseTableTransform):
         elif step.store.facts.get(fact) in table.column_names:  # A redriven row of a table.
             column = step.store.facts[fact]
         if column:
-            found = row_times(table, column).cast(pa.int64()).fill_null(BEFORE_ALL)
+            dated = table if column in table.column_names else batch.received
+            found = row_times(dated, column).cast(pa.int64()).fill_null(BEFORE_ALL)
         else:
             found = batch.event_times().cast(pa.int64()).fill_null(time.time_ns() // 1_000)
         times = integers(found)
@@ -131,7 +132,10 @@ class OperatorTransform(DatabaseTableTransform):
             what = f"the event time in column {column!r}" if column else "the event time"
             why = f"{what} is null or outside the years 100 to 9899; fix or filter it upstream"
             raise Partial(dict.fromkeys(bad.tolist(), Reject(why)))
-        columns = batch.columns._replace(event_time=column)
+        # A declared schema may omit these columns.
+        columns = Columns(
+            *[n if n in table.column_names else "" for n in (batch.columns.key, column)]
+        )
         return Rows(table, times, columns, batch.type, are_records=not batch.is_of_tables)
 
     def _emitted(self, step: Step, state: State) -> Iterator[object]:
