@@ -90,7 +90,9 @@ def _that_fit(some: Callable[[Place, int], Sequence[E]], after: SavedEntry | Non
     place: Place = () if after is None else after[:3]
     characters = 0
     while len(taken) < ENTRIES_MAX:
-        found = some(place, min(ENTRIES_AT_ONCE, ENTRIES_MAX - len(taken)))
+        # The queries grow gradually, because one chunk of an operator can fill a response.
+        most = min(4 * len(taken) + 4, ENTRIES_AT_ONCE, ENTRIES_MAX - len(taken))
+        found = some(place, most)
         if not found:
             break
         for entry in found:
