@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from numbers import Integral
 
 import numpy as np
 import pyarrow as pa
@@ -30,8 +29,8 @@ def checked_offsets(position: object, rows: int) -> tuple[Offsets, Sequence[BadR
     Raises:
         CodecError: `position` is neither a first offset nor one increasing offset per row.
     """
-    if isinstance(position, Integral):
-        first = checked_offset(int(position) if type(position) is not bool else position)
+    if isinstance(position, int | np.integer):
+        first = checked_offset(position)
         checked_offset(first + max(rows - 1, 0))
         return np.arange(rows, dtype=np.int64) + first, ()
     bad_rows = position.bad_rows if isinstance(position, RowOffsets) else ()

@@ -20,6 +20,7 @@ import pyarrow.csv
 from conveyor_sdk.readers.columns import check_options, converted, selected, waiting_for_repair
 from conveyor_sdk.readers.csv.reader import (
     TAIL_BYTES,
+    Cells,
     CsvError,
     CsvOptions,
     CsvReader,
@@ -167,7 +168,8 @@ def _regular(
 def _irregular(reader: CsvReader, wanted: Sequence[str]) -> Iterator[_Strings]:
     """Parse `IRREGULAR_BYTES` or the rest of the file. An error follows the rows before it."""
     end = reader.place + IRREGULAR_BYTES
-    cells, offsets, faults = [], [], {}
+    cells: list[Cells] = []
+    offsets, faults = [], {}
     rows, failure = reader.rows(), None
     while reader.place < end:
         try:
