@@ -76,6 +76,14 @@ BLOCKED = {"read->parse": (1, 1, 1), "parse->store": (1, 1, 1)}
             "stage store waits for ${file:pg/password}, which the sidecar of service store-service",
         ),
         (
+            status_of(
+                {"store": {**FULL, "last_error": "waits for a service that accepts tables"}},
+                BLOCKED,
+            ),
+            "store",
+            "stage store has received tables, which service store-service does not accept",
+        ),
+        (
             status_of({"read": {"unread": 2, "last_error": "waits for ${env:KEY}"}}),
             "read",
             "stage read waits for ${env:KEY}, which",
