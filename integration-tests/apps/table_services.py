@@ -37,7 +37,7 @@ async def records(resume: int | None) -> AsyncGenerator[tuple[Record[dict], int]
 
 
 def check(offsets: list[int], ctx: Context) -> None:
-    """Fail on the bad row, or on all, in the way that the stage's config names, until it is fixed."""
+    """Fail as the stage's config says, until the fault is fixed."""
     fault = ctx.config.get("fault")
     is_bad = fault == "all" or (fault and BAD_OFFSET in offsets)
     if is_bad and not (DIRECTORY / "fixed").exists():

@@ -19,7 +19,7 @@ from conveyor_cli.errors import shown
 from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_operations.overview.data import rate_of
 from conveyor_operations.overview.figures import count, dead_letters_command
-from conveyor_operations.overview.why import WAITS_FOR_SECRET, is_stuck
+from conveyor_operations.overview.why import WAITS_FOR_SECRET, WAITS_FOR_TABLES, is_stuck
 
 if TYPE_CHECKING:
     from rich.live import Live
@@ -170,7 +170,8 @@ def _trouble(status: wire.PipelineStatusResponse) -> str:
 def _suffers(stage: wire.StageStatus) -> bool:
     """Return whether a stage's last error blocks it or has caused dead letters."""
     total = stage.total
-    return total.last_error.startswith(WAITS_FOR_SECRET) or is_stuck(total) or any(_failures(stage))
+    waits = total.last_error.startswith((*WAITS_FOR_SECRET, WAITS_FOR_TABLES))
+    return waits or is_stuck(total) or any(_failures(stage))
 
 
 def _failures(stage: wire.StageStatus) -> tuple[int, int]:

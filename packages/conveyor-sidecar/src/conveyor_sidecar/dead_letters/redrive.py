@@ -126,7 +126,7 @@ class Redrive:
         for kept in fit:
             for _ in range(_places(kept)):
                 await self._places.acquire()
-            await self._keep_rate()
+            await self._keep_rate(kept.letter.rows)
             if self._stopping or self._unanswered:
                 return
             self.progress.sent += kept.letter.rows
@@ -166,12 +166,12 @@ class Redrive:
             await self._store.remove(self._selection.pipeline, [kept.number for kept in ended])
             self.progress.ended += _rows(ended)
 
-    async def _keep_rate(self) -> None:
+    async def _keep_rate(self, rows: int) -> None:
         if self._request.rate > 0:
             loop = asyncio.get_running_loop()
             self._next_s = max(self._next_s, loop.time())
             await asyncio.sleep(self._next_s - loop.time())
-            self._next_s += 1 / self._request.rate
+            self._next_s += rows / self._request.rate
 
     async def _deliver(self, kept: KeptLetter, ended_below: int) -> str:
         """Deliver a dead letter. Return the reason for a failure, or an empty string."""
