@@ -123,6 +123,7 @@ BLOCKED = {"read->parse": (1, 1, 1), "parse->store": (1, 1, 1)}
         "no-service",
         "retries",
         "secret",
+        "tables",
         "secret-of-source",
         "unread",
         "cuts",

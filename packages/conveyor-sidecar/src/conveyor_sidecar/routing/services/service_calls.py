@@ -316,8 +316,9 @@ class ServiceCalls:
             self.errors.note(*place, said + event.reason)
         elif event.failures:
             for failure in event.failures:
-                for failed in (failure, *failure.rows):
-                    _hide_secrets(failed, effect.config)
+                _hide_secrets(failure, effect.config)
+                for row in failure.rows:
+                    _hide_secrets(row, effect.config)
             # A record that the service did not start was only blocked by the one that failed.
             begun = (one for one in event.failures if one.kind is not FailureKind.NOT_BEGUN)
             cause = next(begun, None)
