@@ -57,7 +57,7 @@ class Deduplication(Operator):
     def _firsts(self, ids: Integers, times: Integers) -> Mask:
         """Return which rows do not duplicate an earlier row of the same table that passes."""
         first = Groups(ids).first_rows[ids]
-        passes = first == np.arange(len(ids))
+        passes: Mask = first == np.arange(len(ids))
         # Only keys that recur beyond `within` in one table need a loop.
         rest = np.flatnonzero(np.abs(times - times[first]) > self._within)
         passed: defaultdict[int, list[int]] = defaultdict(list)
