@@ -12,6 +12,7 @@ OURS, OTHERS, INK = "#0b7285", "#adb5bd", "#212529"
 BARS = {
     "tables": ("Conveyor, tables", OURS),
     "records": ("Conveyor, per-record handler", OURS),
+    "records-1-process": ("Conveyor, per record, one process", OURS),
     "flink": ("Flink SQL", OTHERS),
     "flink-2-files": ("Flink SQL, input in two files", OTHERS),
     "bytewax": ("Bytewax", OTHERS),

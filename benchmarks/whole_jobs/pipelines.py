@@ -36,6 +36,8 @@ class Program:
     sources: Sequence[str]
     transforms: Sequence[str]
     sink: str
+    processes: bool = False
+    """Whether each service gets its own process."""
 
     def manifest(self) -> dict[str, Any]:
         """Return the pipeline. Everything but the delivery guarantee has its default."""
@@ -64,9 +66,10 @@ async def started(
     services = len(program.manifest()["spec"]["stages"])
     with LocalCluster(directory, {"CONVEYOR_STATE": str(directory), **environment}) as cluster:
         cluster.add_routers(1)
-        ports = adjacent_ports(1)
+        ports = adjacent_ports(services if program.processes else 1)
         command = [sys.executable, str(SERVICES / program.file)]
-        cluster.add("services", command, {"PORT": str(ports[0])})
+        processes = str(program.processes).lower()
+        cluster.add("services", command, {"PORT": str(ports[0]), "CONVEYOR_PROCESSES": processes})
         cluster.add_sidecar("sidecar", free_ports(1)[0], ports)
         cluster.start()
         async with LeaderChannel(cluster.router_addresses) as channel:

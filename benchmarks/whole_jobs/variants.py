@@ -8,7 +8,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from whole_jobs import environments, pipelines
@@ -102,11 +102,13 @@ def _peers(job: str) -> list[Variant]:
     ]
 
 
+RECORDS = Program("hourly_records.py", ["flights"], ["per-hour"], "hours")
 VARIANTS = [
     Variant(
         "hourly", "tables", Program("hourly_tables.py", ["flights"], ["flown", "per-hour"], "hours")
     ),
-    Variant("hourly", "records", Program("hourly_records.py", ["flights"], ["per-hour"], "hours")),
+    Variant("hourly", "records", replace(RECORDS, processes=True)),
+    Variant("hourly", "records-1-process", RECORDS),
     *_peers("hourly"),
     Variant("copy", "tables", Program("copy_tables.py", ["flights"], ["flown"], "archive")),
     *_peers("copy"),
