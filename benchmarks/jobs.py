@@ -19,6 +19,7 @@ import importlib
 import importlib.metadata
 import importlib.util
 import os
+import signal
 import sys
 from pathlib import Path
 
@@ -88,6 +89,7 @@ def print_report(outcomes: Outcomes, selected: list[Variant], inputs: Inputs) ->
 def main() -> int:
     """Run the selected variants, and return the exit code."""
     options, selected = parse_arguments()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # Stop the child processes too.
     inputs, outcomes = Inputs(options.scale), Outcomes()
     if options.prepare:
         prepare(selected, inputs)

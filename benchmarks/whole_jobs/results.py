@@ -69,7 +69,7 @@ class Expected:
         reader = {
             "jsonl": f"read_json({files}, format = 'newline_delimited', columns = {self._types})",
             "parquet": f"read_parquet({files}, union_by_name = true)",
-            "csv": f"read_csv({files}, header = true, all_varchar = true)",
+            "csv": f"read_csv({files}, header = 1, all_varchar = 1, allow_quoted_nulls = 0)",
         }[SUFFIXES.get(self._job, "csv")]
         columns = ", ".join(f'"{name}"::{kind} AS "{name}"' for name, kind in self._types.items())
         self._database.execute(f"CREATE OR REPLACE TABLE actual AS SELECT {columns} FROM {reader}")
