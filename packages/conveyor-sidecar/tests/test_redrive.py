@@ -240,7 +240,7 @@ async def test_letters_that_come_back_are_bounded_in_bytes(monkeypatch: pytest.M
 
     first = asyncio.create_task(returns.take(letter(1)))
     begun = await posted.get()
-    with pytest.raises(BusyError, match=r"1 redriven records \(600 bytes\)"):
+    with pytest.raises(BusyError, match=r"record: 1 \(600 bytes\)"):
         await returns.take(letter(2))
     returns.finish(Redelivered(begun.request_id))
     await first
