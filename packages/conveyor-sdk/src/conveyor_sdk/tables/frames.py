@@ -16,7 +16,7 @@ from conveyor_sdk.errors import CodecError, text_of
 if TYPE_CHECKING:
     import pyarrow as pa
 
-MISSING_EXTRA = 'tables need pyarrow and numpy; run pip install "conveyor-sdk[tables]"'
+MISSING_EXTRA = "tables need pyarrow and numpy; install the extra conveyor-sdk[tables]"
 
 
 class Form(enum.Enum):
