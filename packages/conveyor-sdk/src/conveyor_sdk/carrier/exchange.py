@@ -133,7 +133,7 @@ def transform_answer_of(head: Exchange, payload: memoryview) -> TransformAnswer:
     body, rest = _cut(head, payload)
     answer = transform_answer(body, head.lengths, rest)
     if answer is None:
-        raise MalformedMessage("the index of a response omits some of its records")
+        raise MalformedMessage("the record index in a service's response omits some of its records")
     return answer
 
 
@@ -156,11 +156,11 @@ def source_answer_of(head: Exchange, payload: memoryview) -> SourceAnswer:
 def _cut(head: Exchange, payload: memoryview) -> tuple[bytes, bytes]:
     """Return the run of records, and the message without it."""
     if len(head.lengths) % 4:
-        raise MalformedMessage("the index of a response has an invalid length")
+        raise MalformedMessage("the record index in a service's response has an invalid length")
     start = head.records_at
     end = start + sum_u32(head.lengths)
     if end > len(payload):
-        raise MalformedMessage("the index of a response extends beyond its end")
+        raise MalformedMessage("the record index in a service's response extends beyond its end")
     return bytes(payload[start:end]), b"".join((payload[:start], payload[end:]))
 
 

@@ -159,7 +159,7 @@ class CsvReader:
                 line = following
         except NotTextError as error:
             option = self._options.spell("encoding", "NAME")
-            raise CsvError(f"{error}. Name its encoding with {option}") from error
+            raise CsvError(f"{error}. Specify the file's encoding with {option}") from error
 
     def _find_header(self, resumed: bool) -> Header:
         wanted = _SAMPLE_LINES + (self._options.header_line or 0)
