@@ -109,7 +109,7 @@ def values(
         raise NoRecordError(f"the input {error}") from error
     except NotTextError as error:
         raise NoRecordError(
-            f"line {number + 1}: the input {error}. Specify the file's encoding with --encoding NAME"
+            f"line {number + 1}: the input {error}. Specify its encoding with --encoding NAME"
         ) from error
 
 
