@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Iterator
+from pathlib import Path
 
 import griffe
 
@@ -52,6 +53,6 @@ def page() -> Iterator[str]:
 def _exit_codes() -> Iterator[tuple[str, str]]:
     """Yield each code with its docstring, which only the source has."""
     source = inspect.getsource(ExitCode)
-    members = griffe.visit("exit_codes", None, source)["ExitCode"].members
+    members = griffe.visit("exit_codes", Path("exit_codes.py"), source)["ExitCode"].members
     for code in ExitCode:
         yield str(code.value), members[code.name].docstring.value

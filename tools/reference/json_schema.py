@@ -48,4 +48,4 @@ def _plain(schema: Schema, definitions: Schema, headings: Mapping[str, str]) -> 
         return f"list of {type_of(schema['items'], definitions, headings)}"
     if "minimum" in schema and "maximum" in schema:
         return f"{kind}, {schema['minimum']} to {schema['maximum']}"
-    return TYPES.get(kind, kind)
+    return TYPES.get(kind, str(kind))

@@ -93,10 +93,12 @@ class Outputs:
         count, size = run.count, run.size
         route = ""
         if isinstance(value, Record):
-            value, inherited, route = value.value, other_fields(value), value.route
+            inherited, route = other_fields(value), value.route
+            value = value.value
         elif inherited is None:
             inherited = others[parent] if others else b""
-        if type(value) is not dict and _is_sent_as_table(type(value)):
+        kind: type = type(value)
+        if kind is not dict and _is_sent_as_table(kind):
             self._add_table(parent, value, inherited, route)
             return
         added = run.add(encode(value), inherited)
@@ -113,9 +115,9 @@ class Outputs:
         """Add a table in the form that the call asks for."""
         keyed = value if isinstance(value, Keyed) else Keyed(value)
         table, run = to_arrow(keyed.table), self.run
-        from conveyor_sdk.tables import wire_records  # noqa: PLC0415 - it imports Arrow
+        from conveyor_sdk.tables import row_metadata, wire_records  # noqa: PLC0415 - imports Arrow
 
-        columns = wire_records.Columns(keyed.key, keyed.event_time)
+        columns = row_metadata.Columns(keyed.key, keyed.event_time)
         output, before = self._request.call.table_output, (run.count, run.size)
         records = wire_records.wire_records(table, columns, output, inherited)
         if fault := next((one.fault for one in records if one.fault), ""):

@@ -94,7 +94,7 @@ class DeclaredType(ValueType):
         self._make = maker_for(hint) or (lambda stored: stored)
         self._exact = hint if hint in _EXACT else None
         self._copy = copier_for(hint)
-        self._recent: dict[str, tuple[object, ...]] = {}
+        self._recent: dict[str, object] = {}
         """Immutable values by their text, because the next record often reads what one wrote."""
 
     def text(self, value: object) -> str:

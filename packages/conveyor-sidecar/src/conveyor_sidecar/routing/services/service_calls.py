@@ -495,8 +495,9 @@ class ServiceCalls:
             seeks=0 if facts is None else facts.seeks,
             dead_letter_routes=True,
             last_attempt=self._is_last_attempt(effect),
-            table_output=None if facts is None else TABLE_OUTPUTS[facts.table_output],
         )
+        if facts is not None:
+            call.table_output = TABLE_OUTPUTS[facts.table_output]
         call.timeout.FromMilliseconds(effect.timeout_ms)
         if effect.watermark_us is not None:
             call.watermark.FromMicroseconds(effect.watermark_us)
