@@ -95,7 +95,7 @@ async def _one_away(running: Deployment) -> None:
     away = running.cluster.processes["parcels-sidecar"]
     away.kill()
     refused = await scan(running, "ledgers", expect=4)
-    assert "1 of 2 nodes cannot be read: sidecar " in refused
+    assert "1 of 2 nodes cannot be read: cannot connect to sidecar " in refused
     assert "--partial" in refused
     partial = await scan(running, "dead_letters", "--partial", "--columns", "payload")
     assert "47" in partial

@@ -28,8 +28,10 @@ def test_the_shop_runs_next_to_a_sidecar(tmp_path: Path) -> None:
     (tmp_path / "orders/monday.jsonl").write_text('{"product": "tea", "price": 3, "quantity": 2}\n')
     base = free_base(4)
     router, raft, sidecar, service = (str(base + number) for number in (1, 2, 3, 4))
+    # On a busy machine, the router may take longer to start than one apply waits.
+    apply = "until conveyor apply -f shop.yaml > apply.log 2>&1; do sleep 0.5; done"
     type_in(
-        text.replace("apply -f shop.yaml", "apply -f shop.yaml > apply.log 2>&1") + CHECK,
+        text.replace("$ conveyor apply -f shop.yaml", f"$ {apply}") + CHECK,
         tmp_path,
         {"50055": service},
         CONVEYOR_LISTEN_ADDR=f"127.0.0.1:{router}",
