@@ -11,11 +11,13 @@ ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "ARCHITECTURE.md").read_text()
 SIDECAR = ROOT / "packages" / "conveyor-sidecar" / "src" / "conveyor_sidecar"
 PLACES = [ROOT, SIDECAR, *ROOT.glob("packages/*/src")]
+RELATIVE = {"core/", "model/", "src/", "tests/", "harness/"}
+"""Directories that occur in several packages."""
 
 
 def test_every_path_leads_somewhere() -> None:
     """Paths are relative to the root, to a package's `src`, or to the sidecar's package."""
-    paths = set(re.findall(r"`([a-z_][\w/-]*(?:/|\.py))`", PAGE)) - {"core/", "model/"}
+    paths = set(re.findall(r"`([a-z_][\w/-]*(?:/|\.py))`", PAGE)) - RELATIVE
     assert [path for path in sorted(paths) if not any((at / path).exists() for at in PLACES)] == []
     assert len(paths) > 30
 
