@@ -337,3 +337,19 @@ def test_the_sample_in_the_manual(tmp_path, monkeypatch):
     Path("flights.jsonl").write_text(json.dumps({"year": 2013} | row))
     (written,) = run_pipeline(sample["flights"]).written
     assert written == row | {"time_hour": datetime(2013, 1, 1, 10, tzinfo=UTC)}
+
+
+def test_csv_strings_are_null_on_request(written):
+    path = written("id,s\n1,\n2,NA\n3,x\n")
+    assert [row["s"] for row in values(read(csv_tables, path)[0])] == ["", "NA", "x"]
+    rows = read(csv_tables, path, null_values=["", "NA"], strings_can_be_null=True)[0]
+    assert [row["s"] for row in values(rows)] == [None, None, "x"]
+
+
+@pytest.mark.parametrize(
+    ("reader", "text"),
+    [(csv_tables, "x,y\n1e300,a\n1.5,a\n"), (jsonl_tables, '{"x":1e300}\n{"x":1.5}\n')],
+)
+def test_a_number_that_overflows_a_float_is_a_bad_row(written, reader, text):
+    rows, bad, _ = read(reader, written(text), schema=pa.schema({"x": pa.float32()}))
+    assert ([row["x"] for row in values(rows)], len(bad)) == ([1.5], 1)

@@ -12,11 +12,11 @@ import pyarrow.compute as pc
 
 from conveyor_sdk.errors import Busy
 from conveyor_sdk.readers.row_offsets import without
+from conveyor_sdk.tables.casts import checked_cast
 
 T = TypeVar("T")
 
 LOOK_AGAIN_S = 10.0
-_DECIMAL_DIGITS_MAX = 76
 _NAMES_SHOWN = 50
 
 
@@ -126,14 +126,7 @@ def _fitting(column: pa.ChunkedArray, field: pa.Field, faults: dict[int, str]) -
 
 
 def _cast(values: pa.ChunkedArray, kind: pa.DataType) -> pa.ChunkedArray:
-    if not pa.types.is_string(values.type):
-        return values.cast(kind)
-    if pa.types.is_decimal(kind):
-        # Arrow wraps around, without an error, if the text has more digits than the type's width.
-        if (pc.max(pc.binary_length(values)).as_py() or 0) > _DECIMAL_DIGITS_MAX:
-            raise pa.ArrowInvalid("it has too many digits")
-        values = values.cast(pa.decimal256(_DECIMAL_DIGITS_MAX, kind.scale))
-    elif pa.types.is_time(kind):
+    if pa.types.is_string(values.type) and pa.types.is_time(kind):
         values = pc.binary_join_element_wise("1970-01-01", values, "T")
         values = values.cast(pa.timestamp(kind.unit))
-    return values.cast(kind)
+    return checked_cast(values, kind)

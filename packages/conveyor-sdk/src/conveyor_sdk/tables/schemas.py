@@ -5,6 +5,7 @@ from __future__ import annotations
 import pyarrow as pa
 
 from conveyor_sdk.errors import CodecError
+from conveyor_sdk.tables.casts import checked_cast, leaves
 from conveyor_sdk.tables.json_texts import flat, is_text
 
 
@@ -33,8 +34,8 @@ def _cast(table: pa.Table, field: pa.Field) -> pa.Array | pa.ChunkedArray:
         return table[field.name]
     values = flat(table[field.name])
     try:
-        cast = values.cast(field.type)
-        if _is_faithful(values, cast):
+        cast = checked_cast(values, field.type)
+        if all(_is_faithful(*pair) for pair in leaves(values, cast)):
             return cast
         why = "the conversion would change a value"
     except pa.ArrowException as error:
@@ -54,6 +55,8 @@ def _is_faithful(values: pa.Array, cast: pa.Array) -> bool:
         return False
     if pa.types.is_floating(new) or pa.types.is_nested(new):
         return True
+    if pa.types.is_decimal(new) and pa.types.is_floating(old):
+        cast = cast.cast(pa.string())  # A direct cast may miss the nearest float.
     return bool(cast.cast(old).equals(values))
 
 

@@ -29,6 +29,7 @@ from conveyor_sdk.readers.csv.reader import (
 from conveyor_sdk.readers.csv.rows import CHECK_BITS, offset_of, opened_csv
 from conveyor_sdk.readers.line_arrays import line_array, line_bounds
 from conveyor_sdk.readers.row_offsets import TEXT_CHARACTERS_MAX, BadRow, RowOffsets, without
+from conveyor_sdk.tables.json_texts import is_bytes, is_text
 
 BLOCK_BYTES = 1024 * 1024
 IRREGULAR_BYTES = 256 * 1024
@@ -50,6 +51,7 @@ def csv_tables(
     columns: Sequence[str] | None = None,
     schema: pa.Schema | None = None,
     null_values: Sequence[str] = ("",),
+    strings_can_be_null: bool = False,
     growing: bool = False,
     delimiter: str = "",
     header_line: int | None = None,
@@ -75,6 +77,8 @@ def csv_tables(
         columns: The columns to read, in this order. By default all.
         schema: The types of some or all columns.
         null_values: The cells that mean null in a column that is not a string.
+        strings_can_be_null: Whether `null_values` also applies to string columns. Quotes around a
+            cell make no difference.
         growing: See `csv_rows`.
         delimiter: See `csv_rows`.
         header_line: See `csv_rows`.
@@ -97,7 +101,7 @@ def csv_tables(
         wanted = selected(found, columns, schema, advice)
         start = reader.place
         for strings in _parsed(reader, file, wanted.names):
-            table, faults = _typed(strings, wanted, null_values)
+            table, faults = _typed(strings, wanted, null_values, strings_can_be_null)
             bad_rows = []
             for row, reason in sorted(faults.items()):
                 begin = strings.offsets[row - 1] >> CHECK_BITS if row else start
@@ -197,7 +201,7 @@ def _irregular(reader: CsvReader, wanted: Sequence[str]) -> Iterator[_Strings]:
 
 
 def _typed(
-    strings: _Strings, schema: pa.Schema, null_values: Sequence[str]
+    strings: _Strings, schema: pa.Schema, null_values: Sequence[str], strings_can_be_null: bool
 ) -> tuple[pa.Table, dict[int, str]]:
     """Return the good rows with their declared types, and the reasons for all others."""
     table, numbers = strings.table, np.flatnonzero(without(len(strings.table), strings.faults))
@@ -206,9 +210,11 @@ def _typed(
     nulls = pa.array(null_values, pa.string())
     for index, field in enumerate(schema):
         kind = field.type.value_type if pa.types.is_dictionary(field.type) else field.type
-        if kind in (pa.string(), pa.large_string(), pa.string_view(), pa.binary()):
+        column = table[field.name]
+        if not (is_text(kind) or is_bytes(kind)):
+            column = pc.utf8_trim_whitespace(column)
+        elif not strings_can_be_null:
             continue
-        column = pc.utf8_trim_whitespace(table[field.name])
         column = pc.if_else(pc.is_in(column, nulls), None, column)
         if pa.types.is_integer(kind) and pc.any(pc.starts_with(column, "+")).as_py():
             column = pc.replace_substring_regex(column, r"^\+(\d)", r"\1")

@@ -34,7 +34,6 @@ _PARSED_NATIVELY = (
     pa.types.is_null,
     pa.types.is_boolean,
     pa.types.is_integer,
-    pa.types.is_floating,
     pa.types.is_decimal,
 )
 
@@ -234,6 +233,8 @@ def _parsed_type(kind: pa.DataType) -> pa.DataType:
         return pa.struct((field.name, _parsed_type(field.type)) for field in kind)
     if _is_list(kind):
         return pa.list_(_parsed_type(kind.value_type))
+    if pa.types.is_floating(kind):  # The parser would overflow a narrower type silently.
+        return pa.float64()
     return kind if any(test(kind) for test in _PARSED_NATIVELY) else pa.string()
 
 

@@ -1,0 +1,61 @@
+"""Casts a column, and rejects the values that Arrow's own cast would silently corrupt."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from conveyor_sdk.tables.json_texts import flat, is_list, is_text
+
+_DECIMAL_DIGITS_MAX = 76
+_UTC = ("UTC", "Etc/UTC", "+00:00")
+
+
+def checked_cast(values: pa.Array | pa.ChunkedArray, kind: pa.DataType) -> Any:
+    """Cast an array or a chunked array.
+
+    Raises:
+        ArrowInvalid: A value does not fit.
+        ArrowNotImplementedError: The types are not convertible.
+    """
+    old = values.type
+    if pa.types.is_decimal(kind) and (is_text(old) or pa.types.is_integer(old)):
+        # Arrow wraps around, without an error, if text has more digits than the type's width.
+        if is_text(old) and (pc.max(pc.binary_length(values)).as_py() or 0) > _DECIMAL_DIGITS_MAX:
+            raise pa.ArrowInvalid("it has too many digits")
+        # It also rejects all integers if the largest of their type would not fit.
+        values = values.cast(pa.decimal256(_DECIMAL_DIGITS_MAX, kind.scale))
+    cast = values.cast(kind)
+    for before, after in leaves(values, cast):
+        if after.type in (pa.float16(), pa.float32()) and _infinite(after) > _infinite(before):
+            raise pa.ArrowInvalid(f"a value is out of the range of {after.type}")
+        if _shifts_clock(before.type, after.type) and before.null_count < len(before):
+            raise pa.ArrowInvalid("only the time zone UTC can be added or removed")
+    return cast
+
+
+def leaves(values: Any, cast: Any) -> Iterator[tuple[Any, Any]]:
+    """Pair the innermost values of a column with those of its cast."""
+    if is_list(values.type) and is_list(cast.type):
+        yield from leaves(flat(values).flatten(), flat(cast).flatten())
+    elif pa.types.is_struct(values.type) and pa.types.is_struct(cast.type):
+        fields = flat(values).flatten()
+        for field, after in zip(cast.type, flat(cast).flatten(), strict=True):
+            if (place := values.type.get_field_index(field.name)) >= 0:
+                yield from leaves(fields[place], after)
+    else:
+        yield values, cast
+
+
+def _infinite(values: Any) -> int:
+    return pc.sum(pc.is_inf(values.cast(pa.float64(), safe=False))).as_py() or 0
+
+
+def _shifts_clock(old: pa.DataType, new: pa.DataType) -> bool:
+    """Arrow takes a time without a zone for UTC, whatever the other type's zone."""
+    if not (pa.types.is_timestamp(old) and pa.types.is_timestamp(new)):
+        return False
+    return bool(old.tz) != bool(new.tz) and (old.tz or new.tz) not in _UTC
