@@ -197,3 +197,24 @@ def test_tables_whose_dictionaries_cannot_be_combined_arrive_separately() -> Non
     tables = [record(n=pa.array([f"{k}{n}" for n in range(100)], kind)) for k in "ab"]
     assert not failures(save, request(tables))
     assert sizes == [100, 100]
+
+
+def test_a_bad_row_that_is_too_large_as_json_can_be_redriven() -> None:
+    row = {"n": -1, "raw": bytes(3_500_000)}
+    [failure] = transformed(positive, request([record("n", n=[-1], raw=[row["raw"]])])).failures
+    letter = record_pb2.Record.FromString(failure.rows[0].record)
+    seen = []
+
+    @sink
+    def fixed(table: pa.Table) -> None:
+        seen.extend(table.to_pylist())
+
+    assert not failures(fixed, request([letter, record_pb2.Record(payload=b'{"n": 2}')]))
+    assert (seen, letter.key) == ([row, {"n": 2}], b"-1")
+
+
+def test_tables_without_a_key_column_keep_their_own_keys(stateful: Any) -> None:
+    tables = [record(n=[1]), record(n=[2])]
+    tables[0].key, tables[1].key = b"a", b"b"
+    response = transformed(stateful, request(tables))
+    assert (values(response), [one.key for one in response.records]) == ([[1], [2]], [b"a", b"b"])

@@ -22,7 +22,8 @@ from conveyor_sdk.destinations import SqliteDatabase
 from conveyor_sdk.errors import DefinitionError
 from conveyor_sdk.handlers import decorators
 from conveyor_sdk.handlers.tabular.bad_rows import BAD_ROWS_MAX
-from conveyor_sdk.state import State
+from conveyor_sdk.state import State, tumbling
+from conveyor_sdk.tables import aggregate, count
 from conveyor_sdk.testing import PipelineRun, run_pipeline, source_of
 
 NOON = datetime(2024, 7, 1, 12, tzinfo=UTC)
@@ -332,3 +333,33 @@ def test_unusable_declarations_are_rejected(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(decorators, "has_extra", lambda: False)
     with pytest.raises(DefinitionError, match=r"@transform tables: .*conveyor-sdk\[tables\]"):
         transform(tables)
+
+
+def test_a_stateless_transform_has_no_at_tick() -> None:
+    with pytest.raises(DefinitionError, match="at_tick needs a transform with state"):
+        transform(name="a")(lambda value: value).at_tick(lambda state: None)
+
+
+@pytest.mark.parametrize("time", [None, "renamed"])
+def test_an_aggregation_rejects_rows_that_lost_their_event_times(time: str | None) -> None:
+    @transform(event_time="at")
+    def dated(table: pa.Table) -> pa.Table:
+        return table
+
+    @transform
+    def renames(frame: pl.DataFrame) -> pl.DataFrame:
+        return frame.rename({"at": "renamed"})
+
+    @transform
+    def same(frame: pl.DataFrame) -> pl.DataFrame:
+        return frame
+
+    hourly = aggregate("hourly", window=tumbling("1h"), time=time, n=count())
+    table = pa.table({"at": [NOON, NOON.replace(hour=13)]})
+    result = run_tables([table], dated, renames, same, hourly)
+    if time:
+        assert (written(result), result.dead_letters) == ([1, 1], [])
+    else:
+        assert not result.written
+        [letter] = result.dead_letters
+        assert "transform renames has no event-time column" in letter.reason

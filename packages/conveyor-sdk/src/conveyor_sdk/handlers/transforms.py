@@ -229,6 +229,16 @@ class Transform(CalledService):
         """
         raise self.refused("at_end needs a transform with state or a database")
 
+    def at_tick(self, function: F) -> F:
+        """Register a function that runs on each tick of a `clock`.
+
+        The function takes `state` or `db`. Only a stateful transform can have one.
+
+        Raises:
+            DefinitionError: The transform has neither state nor a database.
+        """
+        raise self.refused("at_tick needs a transform with state or a database")
+
     async def answer(
         self,
         request: TransformRequest,

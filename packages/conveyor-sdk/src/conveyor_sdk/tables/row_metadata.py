@@ -13,6 +13,7 @@ from conveyor_sdk.tables.json_texts import flat, is_bytes, is_text, texts
 
 KEY = pa.large_binary()
 EVENT_TIME = pa.timestamp("us", "UTC")
+_LOST_TIME = b"conveyor.lost_event_time"
 
 
 class Columns(NamedTuple):
@@ -34,6 +35,20 @@ def column_of(table: pa.Table, name: str, option: str) -> pa.Array:
             f"change {option}="
         )
     return flat(table[name])
+
+
+def lost_time(table: pa.Table) -> str:
+    """Return the name of the transform that dropped the rows' own event times, if one did."""
+    name: bytes = (table.schema.metadata or {}).get(_LOST_TIME, b"")
+    return name.decode(errors="replace")
+
+
+def with_lost_time(table: pa.Table, transform: str) -> pa.Table:
+    """Set the result of `lost_time`, which travels in the schema's metadata."""
+    if lost_time(table) == transform:
+        return table
+    metadata = {**(table.schema.metadata or {}), _LOST_TIME: transform.encode()}
+    return table.replace_schema_metadata(metadata)
 
 
 def row_keys(table: pa.Table, name: str) -> pa.Array:

@@ -18,11 +18,20 @@ from conveyor_sdk.handlers.calls.record_requests import RecordsRequest
 from conveyor_sdk.tables import ipc
 from conveyor_sdk.tables.frames import to_arrow
 from conveyor_sdk.tables.json_rows import TableBuilder
-from conveyor_sdk.tables.row_metadata import EVENT_TIME, KEY, Columns, row_keys, row_times
+from conveyor_sdk.tables.row_metadata import (
+    EVENT_TIME,
+    KEY,
+    Columns,
+    lost_time,
+    row_keys,
+    row_times,
+)
+from conveyor_sdk.tables.schemas import conformed
 from conveyor_sdk.wire import record_pb2
 
 Indexes = NDArray[np.int64]
 _BUILDERS_MAX = 256
+_ARROW_START = b"\xff\xff\xff\xff"
 
 
 @dataclass(frozen=True, eq=False)
@@ -117,7 +126,8 @@ class BatchReader:
     Args:
         schema: The declared schema, if any.
         joins_tables: Whether consecutive tables with the same schema form one batch.
-        splits_headers: Whether the inputs of a batch must have the same headers.
+        splits_headers: Whether the inputs of a batch must have the same headers, and tables without
+            a key column the same key.
     """
 
     def __init__(
@@ -149,7 +159,11 @@ class BatchReader:
         for _, run in itertools.groupby(places, lambda place: self._likeness(records[place])):
             alike = list(run)
             if not records[alike[0]].HasField("table"):
-                batches += self._of_records(request, records, alike, errors)
+                for is_arrow, part in itertools.groupby(
+                    alike, lambda place: request.payloads[place][:4] == _ARROW_START
+                ):
+                    read = self._of_arrow_rows if is_arrow else self._of_records
+                    batches += read(request, records, list(part), errors)
                 continue
             tables = []
             for place in alike:
@@ -170,8 +184,33 @@ class BatchReader:
         """Return what the inputs of one batch have in common."""
         headers = dict(record.headers) if self._splits_headers and record.headers else None
         if record.HasField("table"):
-            return record.type, headers, record.table.key_column, record.table.event_time_column
+            table = record.table
+            key = record.key if self._splits_headers and not table.key_column else None
+            return record.type, headers, key, table.key_column, table.event_time_column
         return record.type, headers, record.row_schema
+
+    def _of_arrow_rows(
+        self,
+        request: RecordsRequest,
+        records: Sequence[record_pb2.Record],
+        places: list[int],
+        errors: dict[int, BaseException],
+    ) -> Iterator[Batch]:
+        """Read redriven rows that were dead-lettered as Arrow, being too large as JSON."""
+        for place in places:
+            try:
+                row = to_arrow(ipc.decode(request.payloads[place]))
+                row = row if self._schema is None else conformed(row, self._schema)
+            except CodecError as error:
+                errors[place] = error
+                continue
+            if row.num_rows == 1:
+                yield Batch(row, np.array([place]), np.zeros(1, np.int64), records)
+            else:
+                errors[place] = CodecError(
+                    f"the record's payload is an Arrow stream of {row.num_rows} rows; emit the "
+                    "table upstream instead of its bytes"
+                )
 
     def _of_records(
         self,
@@ -225,7 +264,9 @@ def _of_table(payload: bytes, records: Sequence[record_pb2.Record], place: int) 
 
 def _joined(batches: Sequence[Batch]) -> Iterator[Batch]:
     """Concatenate consecutive batches that have the same schema."""
-    for _, run in itertools.groupby(batches, lambda batch: batch.received.schema):
+    for _, run in itertools.groupby(
+        batches, lambda one: (one.received.schema, lost_time(one.received))
+    ):
         alike = list(run)
         try:
             table = pa.concat_tables([one.received for one in alike]).unify_dictionaries()

@@ -112,7 +112,6 @@ class Report:
 def _rows(batch: Batch) -> list[bytes]:
     """Serialize rows as the records of their dead letters."""
     table, columns, shared = batch.received, batch.columns, shared_fields(batch.first)
-    inherited = shared.SerializeToString()
     shared.row_schema = table.schema.remove_metadata().serialize().to_pybytes()
     try:
         rows = to_records(table, columns, shared.SerializeToString())
@@ -122,7 +121,9 @@ def _rows(batch: Batch) -> list[bytes]:
     records = [_record(*one) for one in zip(rows.payloads, rows.others, strict=True)]
     for row in rows.faults:
         if len(records[row]) > RECORD_BYTES_MAX:  # Too large as JSON, but it fitted as Arrow.
-            records[row] = _record(ipc.encode(table.slice(row, 1)), inherited)
+            record = record_pb2.Record.FromString(rows.others[row])
+            record.ClearField("row_schema")
+            records[row] = _record(ipc.encode(table.slice(row, 1)), record.SerializeToString())
     return records
 
 

@@ -29,7 +29,7 @@ from conveyor_sdk.record import Record
 from conveyor_sdk.state.advice import warn_once
 from conveyor_sdk.tables.frames import Keyed, is_table, to_arrow
 from conveyor_sdk.tables.json_rows import to_records
-from conveyor_sdk.tables.row_metadata import Columns
+from conveyor_sdk.tables.row_metadata import Columns, lost_time, with_lost_time
 from conveyor_sdk.values.json_forms import kind_name
 
 
@@ -80,7 +80,16 @@ class TableTransformBase(TableService, Transform):
                         f'name another with {option}=. Pass {option}="" if this is intended.',
                     )
             names.append(name)
-        return Keyed(table, *names)
+        key, event_time = names
+        lost_by = "" if event_time else self._time_lost_by(batch)
+        return Keyed(with_lost_time(table, lost_by), key, event_time)
+
+    def _time_lost_by(self, batch: Batch) -> str:
+        """Return the transform that has lost the rows' times, if the output has no time column."""
+        if batch.columns.event_time:
+            return self.name
+        is_joined = not isinstance(self, TableTransform) and batch.first.HasField("event_time")
+        return lost_time(batch.received) or (self.name if is_joined else "")
 
 
 class TableTransform(TableTransformBase):

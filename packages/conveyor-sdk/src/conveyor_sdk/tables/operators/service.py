@@ -17,6 +17,7 @@ from conveyor_sdk.handlers.calls.call_time import NO_LIMIT, CallTime
 from conveyor_sdk.handlers.calls.called_service import Limits
 from conveyor_sdk.handlers.calls.record_requests import TransformRequest
 from conveyor_sdk.handlers.definition import Options
+from conveyor_sdk.handlers.tabular.bad_rows import TableRejected
 from conveyor_sdk.handlers.tabular.batches import Batch
 from conveyor_sdk.handlers.tabular.database_transforms import DatabaseTableTransform
 from conveyor_sdk.handlers.tabular.options import TableOptions
@@ -30,7 +31,7 @@ from conveyor_sdk.tables.operators.base import AFTER_ALL, BEFORE_ALL, Operator, 
 from conveyor_sdk.tables.operators.chunks import ChunkCache, ChunkStore, from_text, to_text
 from conveyor_sdk.tables.operators.keys import integers
 from conveyor_sdk.tables.operators.outbox import EMITTED_BYTES, Room
-from conveyor_sdk.tables.row_metadata import Columns, row_times
+from conveyor_sdk.tables.row_metadata import Columns, lost_time, row_times
 from conveyor_sdk.wire import tables_pb2
 
 _CHUNKS, _UNFINISHED = "table chunks", "unfinished windows"
@@ -115,6 +116,7 @@ class OperatorTransform(DatabaseTableTransform):
 
         Raises:
             Partial: Some rows have no usable time.
+            TableRejected: An upstream transform has dropped the rows' times.
         """
         table, fact = batch.table, f"time column of {batch.type}"
         column = self._time_column or batch.columns.event_time
@@ -125,6 +127,12 @@ class OperatorTransform(DatabaseTableTransform):
         if column:
             dated = table if column in table.column_names else batch.received
             found = row_times(dated, column).cast(pa.int64()).fill_null(BEFORE_ALL)
+        elif upstream := lost_time(batch.received):
+            raise TableRejected(
+                "the rows have lost their own event times, because the output of transform "
+                f"{upstream} has no event-time column; keep the column there, or name one with "
+                "event_time="
+            )
         else:
             found = batch.event_times().cast(pa.int64()).fill_null(time.time_ns() // 1_000)
         times = integers(found)
