@@ -107,6 +107,12 @@ def to_arrow(value: Any) -> pa.Table:
     if len(set(names)) < len(names):
         twice = next(name for name in names if names.count(name) > 1)
         raise CodecError(f"the table has two columns named {twice!r}; rename one")
+    for field in table.schema if form is Form.PANDAS else ():
+        if pa.types.is_dictionary(field.type) and hasattr(field.type.value_type, "storage_type"):
+            raise CodecError(  # Arrow would write a stream that it cannot read.
+                f"column {field.name!r} has categories that Arrow cannot send, such as the "
+                "intervals of pandas.cut; pass labels=, or convert it with astype(str)"
+            )
     return without_views(table)
 
 
