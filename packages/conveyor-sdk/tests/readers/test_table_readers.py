@@ -182,7 +182,7 @@ def test_gzip_a_byte_order_mark_and_a_growing_file(written):
         ('{\n"a": 1\n}', "not JSON lines"),
         ("a,b\n1,2\n", "not JSON lines"),
         (GOOD.encode("utf-16"), "UTF-16"),
-        (gzip.compress(GOOD.encode())[:-9], "cannot be read"),
+        (gzip.compress(GOOD.encode(), mtime=0)[:-9], "cannot be read"),
     ],
 )
 def test_a_file_that_is_not_json_lines_stops_the_source(written, content, message):
