@@ -169,3 +169,18 @@ def test_a_child_exits_with_its_killed_parent_although_a_forked_worker_survives(
     while is_running(child):
         assert time.monotonic() < deadline
         time.sleep(0.05)
+
+
+@pytest.mark.processes
+def test_a_file_that_the_program_leaves_open_is_flushed_at_exit(program, tmp_path):
+    """`run` freezes the garbage collector, which is what closes such a file."""
+    text = (
+        "import os\nfrom conveyor_sdk import run, sink\n"
+        "out = open(os.environ['OUT'], 'w')\nout.write('buffered')\n"
+        "run(sink(lambda value: out.write(value), name='keep'), port=0)\n"
+    )
+    with program(text, OUT=tmp_path / "out") as process:
+        read_until(process, "serving")
+        process.send_signal(signal.SIGTERM)
+        assert process.wait(60) == 0
+    assert (tmp_path / "out").read_text() == "buffered"

@@ -342,8 +342,9 @@ def run(
         asyncio.run(_until_stopped(server, drain, until_exit=True, others=others))
     except ServeError as error:
         sys.exit(f"error: {error}")
-    finally:  # Queued log lines must appear before a traceback.
-        flush_standard_error()
+    finally:
+        gc.unfreeze()  # Otherwise the program's open files are not flushed at exit.
+        flush_standard_error()  # Queued log lines must appear before a traceback.
     if server.workers.busy:
         _log.warning(
             "%s handlers have not returned; exiting without waiting for them", server.workers.busy
