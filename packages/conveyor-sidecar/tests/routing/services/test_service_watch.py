@@ -16,6 +16,7 @@ from conveyor_sidecar.routing.client_pool import ClientPool
 from conveyor_sidecar.routing.routing_table import LocalService
 from conveyor_sidecar.routing.services.service_connections import ServiceConnections
 from conveyor_sidecar.routing.services.service_watch import ServiceWatch
+from conveyor_sidecar.routing.services.static_endpoints import StaticEndpoint
 
 
 class Curt(health_pb2_grpc.HealthServicer):
@@ -48,6 +49,33 @@ async def test_a_service_whose_health_stream_ends_is_asked_again(serve) -> None:
             await servicer.asked.wait()
             assert events.empty()
             servicer.status = health_pb2.HealthCheckResponse.SERVING
+            assert isinstance(await events.get(), ServiceUp)
+    finally:
+        await watch.close()
+        await pool.close()
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("is_static", [False, True])
+async def test_a_server_that_responds_to_any_method_comes_up(serve, is_static: bool) -> None:
+    """Its response to `Describe` is not a description."""
+    events = asyncio.Queue[Event]()
+
+    async def respond(request: bytes, context: grpc.aio.ServicerContext) -> bytes:
+        return b"\xff"
+
+    class AnyMethod(grpc.GenericRpcHandler):
+        def service(self, details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler:
+            return grpc.unary_unary_rpc_method_handler(respond)
+
+    port = await serve(None, add=lambda s: s.add_generic_rpc_handlers([AnyMethod()]))
+    pool, endpoint = ClientPool(keepalive_ms=None), f"127.0.0.1:{port}"
+    watch = ServiceWatch(pool, events.put_nowait, ServiceConnections(pool, None))
+    static = StaticEndpoint(endpoint) if is_static else None
+    service = LocalService("me/k", endpoint, "k", ServiceKind.SINK, static=static)
+    try:
+        watch.update({service.service_id: service})
+        async with asyncio.timeout(10):
             assert isinstance(await events.get(), ServiceUp)
     finally:
         await watch.close()

@@ -254,18 +254,21 @@ async def _description(
     """Ask the connected process whether it supports commit marks and tables.
 
     The routing table cannot tell, because it may still describe an earlier process. A process that
-    does not respond in time is asked again, or its tables would wait forever. After any other error
-    it is assumed to support neither; every transactional service understands the older marks.
+    does not respond in time is asked again, or its tables would wait forever. A static endpoint
+    is not, because it need not implement `Describe`. Without a description, a process is assumed to
+    support neither; every transactional service understands the older marks.
     """
     while True:
         try:
             described = await describe(channel)
         except grpc.aio.AioRpcError as error:
-            if error.code() is not grpc.StatusCode.DEADLINE_EXCEEDED:
+            if error.code() is not grpc.StatusCode.DEADLINE_EXCEEDED or service.static:
                 return info_pb2.ServiceDescription()
             await asyncio.sleep(_HEALTH_AGAIN_S)
         else:
-            own = (one for one in described.services if one.name == service.name)
+            # gRPC returns None for a response that it cannot parse.
+            services = described.services if described else ()
+            own = (one for one in services if one.name == service.name)
             return next(own, info_pb2.ServiceDescription())
 
 
