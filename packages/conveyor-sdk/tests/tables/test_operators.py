@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
+from uuid import UUID
 
 import numpy as np
 import pyarrow as pa
@@ -325,3 +326,41 @@ def test_many_open_keys_leave_in_bounded_responses(
     result = pa.concat_tables(received)
     assert np.array_equal(np.sort(result["id"]), np.arange(keys))
     assert result["n"].unique().to_pylist() == [3]
+
+
+@pytest.mark.parametrize("units", [("us", "ns"), ("ns", "us")])
+def test_mixed_timestamp_units_never_wrap_around(units: tuple[str, str]) -> None:
+    times = {"us": datetime(9999, 12, 31, tzinfo=UTC), "ns": NOON}
+    given = [rows([0], t=pa.array([times[unit]], pa.timestamp(unit, "UTC"))) for unit in units]
+    stage = aggregate("latest", window=HOURS, n=count(), t=maximum("t"))
+    result = run_pipeline(tables(*given), stage, batch=1)
+    if units[0] == "us":
+        assert values(result, "n", "t") == [(2, times["us"])]
+    else:
+        assert values(result, "n", "t") == [(1, NOON)]
+        assert "does not fit timestamp[ns" in result.dead_letters[0].reason
+
+
+def test_stored_integers_widen_to_decimals() -> None:
+    given = rows([0], n=[2**63 - 1]), rows([1], n=[Decimal("0.5")])
+    stage = aggregate("most", window=HOURS, most=maximum("n"), all=total("n"))
+    result = run_pipeline(tables(*given), stage, batch=1)
+    assert values(result, "most", "all") == [(2**63 - 1, 2**63 - Decimal("0.5"))]
+
+
+def test_a_widening_that_would_make_stored_rows_unreadable_is_rejected() -> None:
+    given = rows([0], n=[{"a": 1}]), rows([1], n=[{"a": Decimal("0.5")}])
+    result = run_pipeline(tables(*given), aggregate("one", window=HOURS, n=first("n")), batch=1)
+    assert values(result, "n") == [({"a": 1},)]
+
+
+def test_uuids_are_keys() -> None:
+    def ids(*numbers: int) -> pa.Table:
+        return rows(
+            [0] * len(numbers), id=pa.array([UUID(int=n).bytes for n in numbers], pa.uuid())
+        )
+
+    unique = deduplicate("unique", by="id", within="1h")
+    each = aggregate("each", window=HOURS, by="id", n=count())
+    result = run_pipeline(tables(ids(1, 1, 2, 3), ids(2)), unique, each, batch=1)
+    assert sorted(values(result, "id", "n")) == [(UUID(int=n), 1) for n in (1, 2, 3)]

@@ -16,7 +16,7 @@ from conveyor_sdk.state.window_kinds import time_of
 from conveyor_sdk.tables.operators.chunks import DUE, ChunkStore, Shelf
 from conveyor_sdk.tables.operators.keys import Integers, Mask
 from conveyor_sdk.tables.operators.outbox import Outbox
-from conveyor_sdk.tables.operators.schemas import conformed, widened
+from conveyor_sdk.tables.operators.schemas import check_times, conformed, widened
 from conveyor_sdk.tables.row_metadata import EVENT_TIME, Columns
 
 BEFORE_ALL = -(2**61)
@@ -115,7 +115,9 @@ class Step:
                     "declare schema= if records may omit the field"
                 )
         table = rows.table.select([column for column in needed if column in present])
-        return conformed(table, self.widen(name, table.schema, keys))
+        schema = self.widen(name, table.schema, keys)
+        check_times(table, schema)
+        return conformed(table, schema)
 
     def shelf(self, name: str) -> Shelf:
         """Return the stored rows of the input `name`."""

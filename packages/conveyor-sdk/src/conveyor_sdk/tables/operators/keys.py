@@ -47,13 +47,19 @@ def canonical(column: pa.Array | pa.ChunkedArray) -> pa.Array:
     return pc.if_else(pc.is_nan(column), nan, pc.add(column, zero))
 
 
+def _hashable(column: pa.Array | pa.ChunkedArray) -> pa.Array:
+    """Like `canonical`, but also unwrap extension types such as UUID, which Arrow cannot hash."""
+    column = whole(column)
+    return canonical(column.storage if isinstance(column, pa.ExtensionArray) else column)
+
+
 def key_ids(columns: Iterable[pa.Array | pa.ChunkedArray], rows: int) -> Integers:
     """Number the distinct keys from 0, and return each row's number."""
     ids = None
     for column in columns:
         if pa.types.is_null(column.type):
             continue
-        codes, count = _codes(canonical(column))
+        codes, count = _codes(_hashable(column))
         ids = codes if ids is None else _codes(pa.array(ids * count + codes))[0]
     return np.zeros(rows, np.int64) if ids is None else ids
 
@@ -94,7 +100,7 @@ def candidates(table: pa.Table, wanted: pa.Table, keys: Sequence[str]) -> pa.Tab
     """
     for key in keys if len(table) > len(wanted) else ():
         if table[key].type == wanted[key].type and not pa.types.is_null(table[key].type):
-            table = table.filter(pc.is_in(canonical(table[key]), canonical(wanted[key])))
+            table = table.filter(pc.is_in(_hashable(table[key]), _hashable(wanted[key])))
     return table
 
 

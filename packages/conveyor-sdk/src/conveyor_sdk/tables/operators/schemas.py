@@ -74,11 +74,46 @@ def _wider(one: pa.DataType, other: pa.DataType, *, is_key: bool) -> pa.DataType
     is_exact = all(pa.types.is_integer(kind) or pa.types.is_decimal(kind) for kind in both)
     if not (is_exact or any(all(map(family, both)) for family in _FAMILIES)):
         return None
+    return _unified(one, other)
+
+
+def _unified(one: pa.DataType, other: pa.DataType) -> pa.DataType | None:
+    both = one, other
+    if pa.types.is_timestamp(other) and other.unit == "ns" != one.unit:
+        # Nanoseconds end in the year 2262, so they may not hold the stored times.
+        other = pa.timestamp("us", other.tz)
+    elif any(map(pa.types.is_decimal, both)):
+        one, other = _as_decimal(one), _as_decimal(other)
     try:
-        schemas = [pa.schema({"": kind}) for kind in both]
-        return pa.unify_schemas(schemas, promote_options="permissive").types[0]
+        schemas = [pa.schema({"": kind}) for kind in (one, other)]
+        wider = pa.unify_schemas(schemas, promote_options="permissive").types[0]
+        for kind in both:  # Arrow unifies some types that it cannot cast.
+            pa.nulls(1, kind).cast(wider, safe=False)
     except pa.ArrowException:
         return None
+    return wider
+
+
+def _as_decimal(kind: pa.DataType) -> pa.DataType:
+    """Replace an integer type by a decimal that holds it. Arrow's choice is one digit short."""
+    if not pa.types.is_integer(kind):
+        return kind
+    return pa.decimal128(len(str(2 ** (kind.bit_width - pa.types.is_signed_integer(kind)))))
+
+
+def check_times(table: pa.Table, schema: pa.Schema) -> None:
+    """Raise `Reject` if `conformed` would change a timestamp of new rows."""
+    for field in table.schema:
+        if pa.types.is_timestamp(field.type):
+            kind = schema.field(field.name).type
+            try:
+                table[field.name].cast(kind)
+            except pa.ArrowInvalid:
+                raise Reject(
+                    f"column {field.name!r} has a {field.type} value that does not fit {kind}, the "
+                    "type that this stage stores; convert the column to one unit in an upstream "
+                    "transform"
+                ) from None
 
 
 def conformed(table: pa.Table, schema: pa.Schema) -> pa.Table:
