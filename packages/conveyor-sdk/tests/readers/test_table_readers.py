@@ -353,3 +353,13 @@ def test_csv_strings_are_null_on_request(written):
 def test_a_number_that_overflows_a_float_is_a_bad_row(written, reader, text):
     rows, bad, _ = read(reader, written(text), schema=pa.schema({"x": pa.float32()}))
     assert ([row["x"] for row in values(rows)], len(bad)) == ([1.5], 1)
+
+
+@pytest.mark.parametrize(
+    ("value", "declared"),
+    [(datetime(2024, 1, 2, 3), pa.date32()), (1.234, pa.decimal128(9, 2)), (5, pa.bool_())],
+)
+def test_a_declared_type_never_changes_a_parquet_value(tmp_path, value, declared):
+    pq.write_table(pa.table({"v": [value]}), tmp_path / "a.parquet")
+    with pytest.raises(Busy, match=r"column 'v'.*would change a value"):
+        list(parquet_tables(tmp_path / "a.parquet", None, schema=pa.schema({"v": declared})))

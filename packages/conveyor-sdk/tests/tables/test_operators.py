@@ -273,6 +273,17 @@ def test_a_changed_declaration_stops_the_stage(tmp_path: Path) -> None:
         assert values(run_pipeline(given, restored, resume={"0": 1}), "n") == [(3,)]
 
 
+@pytest.mark.parametrize("change", [{"how": "left"}, {"within": "20m"}])
+def test_a_changed_join_stops_the_stage(change: dict[str, Any], tmp_path: Path) -> None:
+    given = tables(rows([0], id=[1]), rows([1], id=[2]))
+    with closing(SqliteDatabase(tmp_path / "state.sqlite")) as database:
+        options = {"left": "tables", "right": "other", "on": "id", "within": "10m"}
+        run_pipeline(given, join("stage", database=database, **options), records=1)
+        changed = join("stage", database=database, **options | change)
+        stopped = run_pipeline(given, changed, resume={"0": 1}, records=1)
+        assert "the declaration has changed" in stopped.dead_letters[0].reason
+
+
 @pytest.mark.parametrize(
     "declare",
     [

@@ -12,7 +12,7 @@ import pyarrow.compute as pc
 
 from conveyor_sdk.errors import Busy
 from conveyor_sdk.readers.row_offsets import without
-from conveyor_sdk.tables.casts import checked_cast
+from conveyor_sdk.tables.casts import lossless_cast
 
 T = TypeVar("T")
 
@@ -128,5 +128,5 @@ def _fitting(column: pa.ChunkedArray, field: pa.Field, faults: dict[int, str]) -
 def _cast(values: pa.ChunkedArray, kind: pa.DataType) -> pa.ChunkedArray:
     if pa.types.is_string(values.type) and pa.types.is_time(kind):
         values = pc.binary_join_element_wise("1970-01-01", values, "T")
-        values = values.cast(pa.timestamp(kind.unit))
-    return checked_cast(values, kind)
+        return values.cast(pa.timestamp(kind.unit)).cast(kind)
+    return lossless_cast(values, kind)

@@ -37,6 +37,28 @@ def checked_cast(values: pa.Array | pa.ChunkedArray, kind: pa.DataType) -> Any:
     return cast
 
 
+def lossless_cast(values: pa.Array | pa.ChunkedArray, kind: pa.DataType) -> Any:
+    """Like `checked_cast`, but only a floating-point type may round a value."""
+    cast = checked_cast(values, kind)
+    if not all(_is_faithful(*pair) for pair in leaves(values, cast)):
+        raise pa.ArrowInvalid("the conversion would change a value")
+    return cast
+
+
+def _is_faithful(values: pa.Array, cast: pa.Array) -> bool:
+    """Whether a cast kept the values. Arrow's safe casts also turn 5 into true, for example."""
+    old, new = values.type, cast.type
+    if values.null_count == len(values) or is_text(old) or is_text(new):
+        return True
+    if pa.types.is_temporal(old) != pa.types.is_temporal(new):
+        return False
+    if pa.types.is_floating(new) or pa.types.is_nested(new):
+        return True
+    if pa.types.is_decimal(new) and pa.types.is_floating(old):
+        cast = cast.cast(pa.string())  # A direct cast may miss the nearest float.
+    return bool(cast.cast(old).equals(values))
+
+
 def leaves(values: Any, cast: Any) -> Iterator[tuple[Any, Any]]:
     """Pair the innermost values of a column with those of its cast."""
     if is_list(values.type) and is_list(cast.type):

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pyarrow as pa
 
 from conveyor_sdk.errors import CodecError
-from conveyor_sdk.tables.casts import checked_cast, leaves
-from conveyor_sdk.tables.json_texts import flat, is_text
+from conveyor_sdk.tables.casts import lossless_cast
+from conveyor_sdk.tables.json_texts import flat
 
 
 def conformed(table: pa.Table, schema: pa.Schema) -> pa.Table:
@@ -34,30 +34,13 @@ def _cast(table: pa.Table, field: pa.Field) -> pa.Array | pa.ChunkedArray:
         return table[field.name]
     values = flat(table[field.name])
     try:
-        cast = checked_cast(values, field.type)
-        if all(_is_faithful(*pair) for pair in leaves(values, cast)):
-            return cast
-        why = "the conversion would change a value"
+        return lossless_cast(values, field.type)
     except pa.ArrowException as error:
         why = str(error)[:200]
     raise CodecError(
         f"column {field.name!r} has type {values.type} instead of the declared {field.type} "
         f"({why}); correct the data, or change schema="
     )
-
-
-def _is_faithful(values: pa.Array, cast: pa.Array) -> bool:
-    """Whether a cast kept the values. Arrow's safe casts also turn 5 into true, for example."""
-    old, new = values.type, cast.type
-    if values.null_count == len(values) or is_text(old) or is_text(new):
-        return True
-    if pa.types.is_temporal(old) != pa.types.is_temporal(new):
-        return False
-    if pa.types.is_floating(new) or pa.types.is_nested(new):
-        return True
-    if pa.types.is_decimal(new) and pa.types.is_floating(old):
-        cast = cast.cast(pa.string())  # A direct cast may miss the nearest float.
-    return bool(cast.cast(old).equals(values))
 
 
 def change_between(before: pa.Schema, now: pa.Schema) -> str:

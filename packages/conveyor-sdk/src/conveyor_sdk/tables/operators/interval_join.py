@@ -54,7 +54,11 @@ class IntervalJoin(Operator):
         self._sides = dict(zip(types, (_LEFT, _RIGHT), strict=True))
         self._on, self._is_outer, self._right_schema = list(on), is_outer, right_schema
         self._low, self._high = within
-        self.signature = f"join({types[0]!r}, {types[1]!r}, on={self._on})"
+        # Stored rows were matched under these options, and only a left join tracks the matches.
+        self.signature = (
+            f"join({types[0]!r}, {types[1]!r}, on={self._on}, "
+            f"within=({self._low} µs, {self._high} µs), how={'left' if is_outer else 'inner'})"
+        )
 
     def add(self, step: Step, rows: Rows) -> None:
         """See `Operator`."""
