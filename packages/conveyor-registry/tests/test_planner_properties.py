@@ -41,6 +41,12 @@ steps = st.lists(
 def act(world, step):
     known = world.state.sidecars
     match step:
+        case ("register", sidecar_id, _, boot) if (
+            sidecar_id in known
+            and boot in known[sidecar_id].replaced_boots
+            and known[sidecar_id].health is not ServiceHealth.UNHEALTHY
+        ):
+            pass  # The routers reject a replaced process while its successor is alive.
         case ("register", sidecar_id, services, boot):
             world.sidecar(
                 sidecar_id, *services, boot=boot, partitions=("1", "2", "3", "4", "5"), bounded=True
@@ -101,7 +107,8 @@ def check(world):
             gives_back |= {row.index for row in instances_too_many(state) if row.stage == stage}
         if anybody:
             assert all(row.sidecar_id in usable or row.index in gives_back for row in rows)
-    if record.phase is PipelinePhase.RUNNING:
+    # A pipeline that has lost its source's service keeps running, with unowned partitions.
+    if record.phase is PipelinePhase.RUNNING and state.instances_of(P, "src"):
         finished = {key[2] for key, row in state.positions.items() if row.finished}
         open_rows = [row for row in state.partitions_of(P, "src") if row.partition not in finished]
         load = Counter(row.index for row in open_rows)

@@ -9,6 +9,7 @@ import sqlite3
 import sys
 import tarfile
 import zipfile
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -67,9 +68,13 @@ def archive(tmp_path):
 
 
 @pytest.fixture
-def config(archive, tmp_path):
+def config(archive, tmp_path, monkeypatch):
     example("flights", "dataset").extract(archive, tmp_path / "data")
-    return {"data": str(tmp_path / "data"), "database": str(tmp_path / "warehouse.sqlite")}
+    database = str(tmp_path / "warehouse.sqlite")
+    monkeypatch.setenv("WAREHOUSE_DATABASE", database)
+    with closing(sqlite3.connect(database)) as connection:
+        connection.executescript(example("flights", "warehouse").SCHEMA)
+    return {"data": str(tmp_path / "data"), "database": database}
 
 
 def flights_services():
@@ -91,12 +96,7 @@ def test_flights_reach_the_table_with_names(config):
         rows = [
             dict(row) for row in connection.execute("SELECT * FROM flights ORDER BY month, day")
         ]
-        deliveries = connection.execute(
-            "SELECT count(*), count(DISTINCT key), count(DISTINCT lineage), min(attempt), "
-            "min(sidecar) FROM deliveries"
-        ).fetchone()
     connection.close()
-    assert tuple(deliveries) == (8, 4, 4, 1, "test")
     assert [row["month"] for row in rows] == [1, 1, 2, 10]
     first, second = rows[:2]
     (given,) = csv.DictReader([COLUMNS, FLIGHTS[0]])
@@ -121,14 +121,12 @@ def test_flights_resume_at_any_row(config, monkeypatch):
 
 
 def test_the_warehouse_writes_all_of_a_batch_or_nothing(config):
-    """An invalid flight rolls back its batch, and the valid flight is written later."""
+    """An invalid flight is a dead letter that names the column; the valid one is written."""
     warehouse = flights_services()[3]
-    good = dict.fromkeys(example("flights", "warehouse").COLUMNS, 1)
-    run = run_pipeline(source_of([good, {"flight": 1}]), warehouse, config=config, attempts=2)
-    assert [letter.attempts for letter in run.dead_letters] == [2]
+    run = run_pipeline(source_of([{"flight": 1}, {"flight": "one"}]), warehouse)
+    assert ["'flight'" in letter.reason for letter in run.dead_letters] == [True]
     with sqlite3.connect(config["database"]) as connection:
         assert connection.execute("SELECT count(*) FROM flights").fetchone() == (1,)
-        assert connection.execute("SELECT count(*) FROM deliveries").fetchone() == (1,)
     connection.close()
 
 

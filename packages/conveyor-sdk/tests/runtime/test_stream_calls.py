@@ -212,7 +212,7 @@ async def test_a_source_is_read_as_over_grpc(client: Client) -> None:
             PROCESS_METHOD,
             encode_call(record_pb2.Call(service="other")),
             "UNIMPLEMENTED",
-            "has no transform 'other'",
+            "there is no transform 'other'",
         ),
     ],
 )

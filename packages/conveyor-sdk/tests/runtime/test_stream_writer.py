@@ -137,7 +137,7 @@ async def test_a_refused_request_ends_the_stream_after_the_write_under_way():
     await settled()
     assert not serving.done()
     transport.release.set()
-    with pytest.raises(Exception, match="has no transform 'other'") as caught:
+    with pytest.raises(Exception, match="there is no transform 'other'") as caught:
         await asyncio.wait_for(serving, 10)
     assert caught.value.code.name == "UNIMPLEMENTED"
     assert len(transport.written) == 1
