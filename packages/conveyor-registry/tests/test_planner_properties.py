@@ -82,6 +82,8 @@ def act(world, step):
 def check(world):
     state = world.state
     record = state.pipelines[P]
+    if record.phase is PipelinePhase.DRAINING:
+        return  # The planner assigns nothing until the pipeline has stopped.
     usable = {
         one
         for one, row in state.sidecars.items()
