@@ -99,4 +99,4 @@ async def _one_away(running: Deployment) -> None:
     assert "--partial" in refused
     partial = await scan(running, "dead_letters", "--partial", "--columns", "payload")
     assert "47" in partial
-    assert "the result is incomplete: sidecar " in partial
+    assert "the result is incomplete: cannot connect to sidecar " in partial
