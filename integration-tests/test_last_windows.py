@@ -48,7 +48,7 @@ async def test_every_window_of_a_bounded_source_is_there_once(
 ) -> None:
     """Each hourly window, and each daily window derived from those, is written once.
 
-    With seven days of allowed disorder, no window closes before the source has ended.
+    With seven days of allowed disorder, no window closes before the source has finished.
     """
     path = tmp_path / "totals.sqlite"
     table = sqlite3.connect(path, timeout=30)

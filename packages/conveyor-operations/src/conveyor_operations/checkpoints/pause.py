@@ -80,7 +80,7 @@ class PipelinePause:
         await self._switch(enabled=False, pause=label_text(PAUSE_S, self._holder))
 
     async def renew(self) -> None:
-        """Renew the pause until cancelled, unless another client has ended it."""
+        """Renew the pause until cancelled, unless another client has resumed the pipeline."""
         for renewed in count(1):
             await asyncio.sleep(RENEW_S)
             if not self._holder:
