@@ -274,6 +274,48 @@ def test_csv_tables_equal_csv_rows(tmp_path_factory, cells, delimiter, end, enco
     assert (rows, bad) == (expected[start:], [])
 
 
+@pytest.mark.parametrize("kind", [pa.int8(), pa.uint64(), pa.int64()])
+@pytest.mark.parametrize(
+    "cell", ["0x10", "0XFF", '"0x1"', "\t0x1", "1e1", "1.0", "1_0", str(2**64)]
+)
+def test_a_csv_integer_has_only_decimal_digits(written, kind, cell):
+    path = written(f"n,s\n{cell},a\n010,N10X\n")
+    rows, (bad,), _ = read(csv_tables, path, schema=pa.schema({"n": kind}))
+    assert values(rows) == [{"n": 10, "s": "N10X"}]
+    assert "column 'n'" in bad.reason
+
+
+def test_undeclared_csv_columns_keep_their_text(written):
+    cells = ["0x10", "007", "+1", "1e5", str(2**64)]
+    rows = read(csv_tables, written("id,n\n" + "".join(f"{one},1\n" for one in cells)))[0]
+    assert [row["id"] for row in values(rows)] == cells
+
+
+def test_a_csv_float_is_infinite_only_if_it_says_so(written):
+    path = written("x,s\n12e345,a\n-inf,a\n")
+    rows, (bad,), _ = read(csv_tables, path, schema=pa.schema({"x": pa.float64()}))
+    assert (values(rows), bad.text) == ([{"x": float("-inf"), "s": "a"}], "12e345,a")
+
+
+NUMBERS = ["1", "-1", "-1 ", '"2"', "+3", "007", "128", "0x1", "", '""', "NA", "NA ", "-", "\t"]
+TIMES = ["2026-01-01T00:00:00Z", "2026-01-01 01:00+01", "2026-01-01", "2026-01-01T00:00:00.5Z", ""]
+
+
+@given(
+    st.lists(st.tuples(st.sampled_from(NUMBERS), st.sampled_from(TIMES)), min_size=1, max_size=3),
+    st.sampled_from([[""], ["", "NA"], ["-1"], ["NA "], []]),
+    st.sampled_from([None, "UTC"]),
+)
+def test_csv_types_do_not_depend_on_the_parser(tmp_path_factory, cells, null_values, zone):
+    path = tmp_path_factory.getbasetemp() / "typed.csv"
+    path.write_text("n,at,s\n" + "".join(f"{n},{at},x\n" for n, at in cells))
+    schema = pa.schema({"n": pa.int8(), "at": pa.timestamp("s", zone)})
+    options = {"schema": schema, "null_values": null_values, "header_line": 1}
+    by_arrow = read(csv_tables, path, **options)
+    with patch.object(csv_module, "BLOCK_BYTES", 1):  # No block then has a whole line.
+        assert read(csv_tables, path, **options) == by_arrow
+
+
 def test_malformed_csv_lines_are_bad_rows_until_row_boundaries_are_unknown(written):
     path = written('id,n\n1, +1\n2,2,2\n"3"x,3\n4,NA\n"5,5\n6,6\n')
     tables = csv_tables(path, schema=pa.schema({"n": pa.int64()}), null_values=["NA"])

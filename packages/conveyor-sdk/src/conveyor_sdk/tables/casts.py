@@ -8,7 +8,7 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from conveyor_sdk.tables.json_texts import flat, is_list, is_text
+from conveyor_sdk.tables.json_texts import flat, is_bytes, is_list, is_text
 
 _DECIMAL_DIGITS_MAX = 76
 _UTC = ("UTC", "Etc/UTC", "+00:00")
@@ -30,11 +30,30 @@ def checked_cast(values: pa.Array | pa.ChunkedArray, kind: pa.DataType) -> Any:
         values = values.cast(pa.decimal256(_DECIMAL_DIGITS_MAX, kind.scale))
     cast = values.cast(kind)
     for before, after in leaves(values, cast):
+        _check_parsed(before, after)
         if after.type in (pa.float16(), pa.float32()) and _infinite(after) > _infinite(before):
             raise pa.ArrowInvalid(f"a value is out of the range of {after.type}")
         if _shifts_clock(before.type, after.type) and before.null_count < len(before):
             raise pa.ArrowInvalid("only the time zone UTC can be added or removed")
     return cast
+
+
+def _check_parsed(values: Any, cast: Any) -> None:
+    """Arrow parses `0xFF` as an integer, even as -1, and `1e400` as infinity."""
+    if pa.types.is_dictionary(values.type):
+        values = values.cast(values.type.value_type)
+    if not (is_text(values.type) or is_bytes(values.type)):
+        return
+    if pa.types.is_integer(cast.type) and _any_matches(values, "^0[xX]"):
+        raise pa.ArrowInvalid("it is hexadecimal, and only decimal digits are converted")
+    if pa.types.is_floating(cast.type) and _infinite(cast):
+        is_infinite = pc.is_inf(cast.cast(pa.float64()))
+        if _any_matches(values.cast(pa.large_binary()).filter(is_infinite), r"\d"):
+            raise pa.ArrowInvalid(f"a value is out of the range of {cast.type}")
+
+
+def _any_matches(texts: Any, pattern: str) -> bool:
+    return bool(pc.any(pc.match_substring_regex(texts.cast(pa.large_binary()), pattern)).as_py())
 
 
 def lossless_cast(values: pa.Array | pa.ChunkedArray, kind: pa.DataType) -> Any:

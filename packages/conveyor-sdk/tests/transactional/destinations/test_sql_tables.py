@@ -212,6 +212,15 @@ def test_a_savepoint_rolls_a_table_back(target):
     assert target.totals == {"b": None}
 
 
+def test_sqlite_stores_a_decimal_without_an_exponent(tmp_path):
+    texts = ["0.00000001", "0.00000000", "-12.50000000"]
+    with closing(sqlite3.connect(tmp_path / "db")) as reader:
+        reader.execute("CREATE TABLE t (v TEXT)")
+        with closing(SqliteDatabase(tmp_path / "db")) as database:
+            write(database, pa.table({"v": [Decimal(one) for one in texts]}), "t")
+        assert [value for (value,) in reader.execute("SELECT v FROM t")] == texts
+
+
 def test_sqlite_stores_what_a_handler_of_records_would(tmp_path):
     table = pa.table(
         {

@@ -1,6 +1,7 @@
 """Writes a table to SQLite with one prepared INSERT.
 
-Types that SQLite lacks are stored in their JSON forms, as a per-record handler receives them.
+Types that SQLite lacks are stored in their JSON forms, as a per-record handler receives them,
+except that a decimal never has an exponent.
 """
 
 from __future__ import annotations
@@ -86,7 +87,8 @@ def _values(array: pa.Array, name: str) -> list[Any]:
         array = cast(array, pa.int64(), name, "Cast it to a string")
     if pa.types.is_temporal(kind) or pa.types.is_decimal(kind):
         distinct = array.dictionary_encode()  # Times repeat, and their conversion is slow.
-        forms = [form_of(one) for one in python_values(distinct.dictionary, name)]
+        form = "{:f}".format if pa.types.is_decimal(kind) else form_of  # 0.00000001, not 1E-8
+        forms = [form(one) for one in python_values(distinct.dictionary, name)]
         return [None if one is None else forms[one] for one in distinct.indices.to_pylist()]
     values = python_values(array, name)
     if pa.types.is_nested(kind):

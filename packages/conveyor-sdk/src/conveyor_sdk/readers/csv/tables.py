@@ -1,12 +1,10 @@
 """`csv_tables`, which reads a CSV file as tables, with the values and offsets of `csv_rows`.
 
-Arrow parses the blocks in which it agrees with `CsvReader`: UTF-8, and one complete row per line.
-`CsvReader` parses everything else.
+Arrow parses the regular blocks (`blocks.py`), and `CsvReader` parses everything else.
 """
 
 from __future__ import annotations
 
-import codecs
 import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -15,9 +13,9 @@ from typing import BinaryIO, NamedTuple
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-import pyarrow.csv
 
 from conveyor_sdk.readers.columns import check_options, converted, selected, waiting_for_repair
+from conveyor_sdk.readers.csv.blocks import BlockParser, line_offsets
 from conveyor_sdk.readers.csv.reader import (
     TAIL_BYTES,
     Cells,
@@ -27,8 +25,14 @@ from conveyor_sdk.readers.csv.reader import (
     MalformedLineError,
 )
 from conveyor_sdk.readers.csv.rows import CHECK_BITS, offset_of, opened_csv
-from conveyor_sdk.readers.line_arrays import line_array, line_bounds
-from conveyor_sdk.readers.row_offsets import TEXT_CHARACTERS_MAX, BadRow, RowOffsets, without
+from conveyor_sdk.readers.line_arrays import line_bounds
+from conveyor_sdk.readers.row_offsets import (
+    TEXT_CHARACTERS_MAX,
+    BadRow,
+    Offsets,
+    RowOffsets,
+    without,
+)
 from conveyor_sdk.tables.json_texts import is_bytes, is_text
 
 BLOCK_BYTES = 1024 * 1024
@@ -36,11 +40,14 @@ IRREGULAR_BYTES = 256 * 1024
 """How much `CsvReader` parses for one table. It is slower, and holds the GIL."""
 
 
-class _Strings(NamedTuple):
-    """Parsed rows, their offsets, and the reason for the index of each bad one."""
+class _Rows(NamedTuple):
+    """Parsed rows, their offsets, and the reason for the index of each bad one.
+
+    A column holds strings, or already has its declared type.
+    """
 
     table: pa.Table
-    offsets: list[int]
+    offsets: Offsets
     faults: dict[int, str]
 
 
@@ -100,17 +107,18 @@ def csv_tables(
         advice = "; to name the columns of a file without a header, use names="
         wanted = selected(found, columns, schema, advice)
         start = reader.place
-        for strings in _parsed(reader, file, wanted.names):
-            table, faults = _typed(strings, wanted, null_values, strings_can_be_null)
+        parser = BlockParser(reader.names, reader.delimiter, wanted, null_values)
+        for rows in _parsed(reader, file, parser, wanted.names):
+            offsets = rows.offsets
+            table, faults = _typed(rows, wanted, null_values, strings_can_be_null)
             bad_rows = []
             for row, reason in sorted(faults.items()):
-                begin = strings.offsets[row - 1] >> CHECK_BITS if row else start
-                length = min((strings.offsets[row] >> CHECK_BITS) - begin, TEXT_CHARACTERS_MAX)
+                begin = int(offsets[row - 1]) >> CHECK_BITS if row else start
+                length = min((int(offsets[row]) >> CHECK_BITS) - begin, TEXT_CHARACTERS_MAX)
                 text = os.pread(file.fileno(), length, begin).decode(reader.encoding, "replace")
                 where = f"the row at byte {begin}: {reason}"
-                bad_rows.append(BadRow(strings.offsets[row], where, text.strip("\r\n")))
-            start = strings.offsets[-1] >> CHECK_BITS
-            offsets = np.array(strings.offsets, np.int64)
+                bad_rows.append(BadRow(int(offsets[row]), where, text.strip("\r\n")))
+            start = int(offsets[-1]) >> CHECK_BITS
             yield table, RowOffsets(offsets[without(len(offsets), faults)], bad_rows)
 
 
@@ -118,13 +126,16 @@ def _spell(option: str, value: object) -> str:
     return f"{'names' if option == 'columns' else option}={value!r}"
 
 
-def _parsed(reader: CsvReader, file: BinaryIO, wanted: Sequence[str]) -> Iterator[_Strings]:
+def _parsed(
+    reader: CsvReader, file: BinaryIO, parser: BlockParser, wanted: Sequence[str]
+) -> Iterator[_Rows]:
     place, tail = reader.place, reader.tail
     while True:
         data = os.pread(file.fileno(), BLOCK_BYTES, place) if reader.is_plain else b""
         data = data[: data.rfind(b"\n") + 1]
-        if data and (strings := _regular(reader, data, place, tail, wanted)):
-            yield strings
+        bounds = line_bounds(data)
+        if data and (table := parser.parse(data, bounds)) is not None:
+            yield _Rows(table, line_offsets(data, bounds[1:], place, tail), {})
             place, tail = place + len(data), (tail + data[-TAIL_BYTES:])[-TAIL_BYTES:]
             continue
         if place != reader.place:
@@ -135,41 +146,7 @@ def _parsed(reader: CsvReader, file: BinaryIO, wanted: Sequence[str]) -> Iterato
         place, tail = reader.place, reader.tail
 
 
-def _regular(
-    reader: CsvReader, data: bytes, place: int, tail: bytes, wanted: Sequence[str]
-) -> _Strings | None:
-    """Parse a block with Arrow, or return None if `CsvReader` might read it differently."""
-    if data.startswith(codecs.BOM_UTF8):
-        return None
-    bounds = line_bounds(data)
-    comma = f"\\x{ord(reader.delimiter):02x}"
-    cell = rf'(?:"(?:[^"\r\n]|"")*"|[^ "\r\n{comma}][^\r\n{comma}]*|)'
-    patterns = (rf"^{cell}(?:{comma}{cell})*\r?\n$", rf'[^\x00-\x20\x85\pZ"{comma}]')
-    try:
-        lines = line_array(data, bounds).cast(pa.large_string())
-        if not all(pc.all(pc.match_substring_regex(lines, one)).as_py() for one in patterns):
-            return None
-        table = pyarrow.csv.read_csv(
-            pa.BufferReader(data),
-            pyarrow.csv.ReadOptions(
-                use_threads=False, block_size=len(data) + 1, column_names=reader.names
-            ),
-            pyarrow.csv.ParseOptions(delimiter=reader.delimiter),
-            pyarrow.csv.ConvertOptions(
-                column_types=dict.fromkeys(wanted, pa.string()), include_columns=wanted
-            ),
-        )
-    except pa.ArrowInvalid:
-        return None
-    text, shift = tail + data, len(tail)
-    offsets = [
-        offset_of(place - shift + end, text[end - TAIL_BYTES if end > TAIL_BYTES else 0 : end])
-        for end in (bounds[1:] + shift).tolist()
-    ]
-    return _Strings(table, offsets, {})
-
-
-def _irregular(reader: CsvReader, wanted: Sequence[str]) -> Iterator[_Strings]:
+def _irregular(reader: CsvReader, wanted: Sequence[str]) -> Iterator[_Rows]:
     """Parse `IRREGULAR_BYTES` or the rest of the file. An error follows the rows before it."""
     end = reader.place + IRREGULAR_BYTES
     cells: list[Cells] = []
@@ -195,22 +172,24 @@ def _irregular(reader: CsvReader, wanted: Sequence[str]) -> Iterator[_Strings]:
         offsets.append(offset_of(reader.place, reader.tail))
     if cells:
         columns = {name: pa.array([row.get(name) for row in cells], pa.string()) for name in wanted}
-        yield _Strings(pa.table(columns), offsets, faults)
+        yield _Rows(pa.table(columns), np.array(offsets, np.int64), faults)
     if failure is not None:
         raise failure
 
 
 def _typed(
-    strings: _Strings, schema: pa.Schema, null_values: Sequence[str], strings_can_be_null: bool
+    rows: _Rows, schema: pa.Schema, null_values: Sequence[str], strings_can_be_null: bool
 ) -> tuple[pa.Table, dict[int, str]]:
     """Return the good rows with their declared types, and the reasons for all others."""
-    table, numbers = strings.table, np.flatnonzero(without(len(strings.table), strings.faults))
-    if strings.faults:
+    table, numbers = rows.table, np.flatnonzero(without(len(rows.table), rows.faults))
+    if rows.faults:
         table = table.take(numbers)
     nulls = pa.array(null_values, pa.string())
     for index, field in enumerate(schema):
         kind = field.type.value_type if pa.types.is_dictionary(field.type) else field.type
         column = table[field.name]
+        if not is_text(column.type):
+            continue
         if not (is_text(kind) or is_bytes(kind)):
             column = pc.utf8_trim_whitespace(column)
         elif not strings_can_be_null:
@@ -220,4 +199,4 @@ def _typed(
             column = pc.replace_substring_regex(column, r"^\+(\d)", r"\1")
         table = table.set_column(index, field.name, column)
     table, faults = converted(table, schema)
-    return table, strings.faults | {int(numbers[row]): why for row, why in faults.items()}
+    return table, rows.faults | {int(numbers[row]): why for row, why in faults.items()}
