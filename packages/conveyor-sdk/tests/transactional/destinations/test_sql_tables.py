@@ -18,6 +18,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from conveyor_sdk.destinations import PostgresDatabase, SqliteDatabase
+from conveyor_sdk.destinations.postgresql import copy_binary
 from conveyor_sdk.destinations.server_trouble import ServerTrouble
 from conveyor_sdk.tables.json_rows import to_records
 from conveyor_sdk.tables.row_metadata import Columns
@@ -69,6 +70,10 @@ def server(postgresql):
         ("numeric", pa.uint64(), [2**64 - 1]),
         ("numeric", pa.decimal128(38, 18), [Decimal("1e-18"), Decimal(0), Decimal("-12.5")]),
         ("float8", pa.float64(), [0.1, 5e-324, -math.inf, 1e300]),
+        ("float4", pa.float32(), [0.5, math.inf]),
+        ("smallint", pa.uint64(), [0, 2**15 - 1]),
+        ("varchar(20)", pa.string(), TEXTS),
+        ("timestamp", pa.timestamp("us"), [datetime.min, datetime.max]),
         ("boolean", pa.bool_(), [True, False]),
         ("bytea", pa.large_binary(), [b"", b"\0\xff\\"]),
         ("uuid", pa.uuid(), [ID]),
@@ -87,10 +92,24 @@ def server(postgresql):
         ("jsonb[]", pa.list_(pa.struct({"a": pa.string()})), [[{"a": '"'}]]),
     ],
 )
-def test_postgresql_stores_each_type_unchanged(server, kind, arrow, values):
+def test_postgresql_stores_each_type_unchanged(server, monkeypatch, kind, arrow, values):
     """The array is a slice, whose values start in the middle of its buffers."""
     array = pa.array([*values[::-1], None, *values, None], arrow).slice(len(values))
     assert server.stored(kind, array) == [None, *values, None]
+    monkeypatch.setattr(copy_binary, "pgpq", None)
+    assert server.stored(kind, array) == [None, *values, None]
+
+
+def test_matching_types_are_copied_in_binary_unless_the_client_is_not_utf8(server):
+    pytest.importorskip("pgpq")
+    server.reader.execute("CREATE TABLE forms (n int, v text, q text DEFAULT current_query())")
+    table = pa.table({"n": range(5000), "v": ["é", None] * 2500})
+    write(server.database, table, "forms")
+    latin = psycopg.conninfo.make_conninfo(server.uri, client_encoding="LATIN1")
+    with closing(PostgresDatabase(latin)) as database:
+        write(database, table, "forms")
+    rows = server.reader.execute("SELECT n, v, q ~ 'binary' FROM forms ORDER BY 3, 1").fetchall()
+    assert rows == [(*row.values(), form) for form in (False, True) for row in table.to_pylist()]
 
 
 def test_a_string_is_parsed_for_its_column(server):

@@ -22,7 +22,7 @@ from conveyor_sdk.destinations.formats.table_columns import (
     with_items,
 )
 
-_ROWS_AT_ONCE = 2048
+ROWS_AT_ONCE = 2048
 """The server parses one piece while the next is encoded."""
 _INTEGERS = ("int2", "int4", "int8")
 _JSON = ("json", "jsonb")
@@ -46,11 +46,11 @@ class Column(NamedTuple):
 
 def csv_pieces(arrays: Sequence[pa.Array]) -> Iterator[memoryview]:
     """Yield the CSV of arrays from `copyable`."""
-    options = csv.WriteOptions(include_header=False, batch_size=_ROWS_AT_ONCE)
+    options = csv.WriteOptions(include_header=False, batch_size=ROWS_AT_ONCE)
     batch = pa.record_batch(list(arrays), names=[""] * len(arrays))
-    for start in range(0, batch.num_rows, _ROWS_AT_ONCE):
+    for start in range(0, batch.num_rows, ROWS_AT_ONCE):
         piece = pa.BufferOutputStream()
-        csv.write_csv(batch.slice(start, _ROWS_AT_ONCE), piece, options)
+        csv.write_csv(batch.slice(start, ROWS_AT_ONCE), piece, options)
         yield memoryview(piece.getvalue()).cast("B")
 
 

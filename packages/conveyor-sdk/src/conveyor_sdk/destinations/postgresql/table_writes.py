@@ -16,6 +16,7 @@ from psycopg import errors
 from psycopg.rows import tuple_row
 
 from conveyor_sdk.destinations.formats.table_columns import columns_of
+from conveyor_sdk.destinations.postgresql.copy_binary import binary_pieces, matching
 from conveyor_sdk.destinations.postgresql.copy_text import Column, copyable, csv_pieces
 from conveyor_sdk.destinations.sql_tables import (
     key_columns,
@@ -63,12 +64,14 @@ def write_table(
         target = _describe(cursor, name)
         arrays = matched_columns(given, list(target.columns), name)
         keys = key_columns(key, arrays)
-        arrays = {one: copyable(array, target.columns[one]) for one, array in arrays.items()}
+        # The server reads binary strings in the client's encoding, whatever COPY specifies.
+        exact = matching(arrays, target.columns) if connection.info.encoding == "utf-8" else None
+        arrays = exact or {one: copyable(arrays[one], target.columns[one]) for one in arrays}
         try:
             if keys or target.needs_insert:
-                _insert(cursor, target.name, arrays, keys)
+                _insert(cursor, target.name, arrays, keys, is_binary=bool(exact))
             else:
-                _copy(cursor, target.name, arrays)
+                _copy(cursor, target.name, arrays, is_binary=bool(exact))
         except psycopg.Error as error:
             _explain(error, name, arrays)
             raise
@@ -84,15 +87,22 @@ def _describe(cursor: psycopg.Cursor[Any], name: str) -> _Target:
     return _Target(rows[0][0], rows[0][1], {row[2]: Column(*row[2:]) for row in rows})
 
 
-def _copy(cursor: psycopg.Cursor[Any], table: str, arrays: Mapping[str, pa.Array]) -> None:
-    statement = f"COPY {table} ({quoted(arrays)}) FROM STDIN (FORMAT csv, ENCODING 'UTF8')"
-    with cursor.copy(statement) as copy:
-        for piece in csv_pieces(list(arrays.values())):
+def _copy(
+    cursor: psycopg.Cursor[Any], table: str, arrays: Mapping[str, pa.Array], *, is_binary: bool
+) -> None:
+    form = "binary" if is_binary else "csv, ENCODING 'UTF8'"
+    with cursor.copy(f"COPY {table} ({quoted(arrays)}) FROM STDIN (FORMAT {form})") as copy:
+        for piece in binary_pieces(arrays) if is_binary else csv_pieces(list(arrays.values())):
             copy.write(piece)
 
 
 def _insert(
-    cursor: psycopg.Cursor[Any], table: str, arrays: Mapping[str, pa.Array], keys: Sequence[str]
+    cursor: psycopg.Cursor[Any],
+    table: str,
+    arrays: Mapping[str, pa.Array],
+    keys: Sequence[str],
+    *,
+    is_binary: bool,
 ) -> None:
     names, count = quoted(arrays), len(next(iter(arrays.values())))
     cursor.execute(
@@ -100,7 +110,8 @@ def _insert(
         f" FROM {table} WITH NO DATA",
         prepare=False,
     )
-    _copy(cursor, _STAGING, {**arrays, _POSITION: pa.array(range(count), pa.int64())})
+    numbered = {**arrays, _POSITION: pa.array(range(count), pa.int64())}
+    _copy(cursor, _STAGING, numbered, is_binary=is_binary)
     rows = f"{names} FROM {_STAGING} ORDER BY {_POSITION}"
     if keys:  # The last row of a key wins. Sorted keys also keep concurrent calls from deadlocking.
         rows = (
