@@ -291,7 +291,7 @@ async def test_dead_letters_are_looked_at_dropped_and_redriven(watched: Shop, pa
     await page.get_by_text("1 dead letter dropped.").wait_for()
     for place in (0, 1):
         await letters.nth(place).get_by_role("checkbox").check()
-    watched.mended.touch()
+    watched.fixed.touch()
     await answer("Redrive 2")
     await page.get_by_text("2 of 2 dead letters acknowledged.").wait_for()
     await page.get_by_role("button", name=re.compile("^Redrive all")).click()

@@ -51,10 +51,10 @@ async def started_again(process: LocalProcess) -> AsyncIterator[list[int]]:
 @pytest.mark.timeout(240)
 async def test_letters_are_found_shown_and_redriven(tmp_path: Path) -> None:
     """A poison record and three rejected records are listed, and arrive after a redrive."""
-    output, mended = tmp_path / "shelf.txt", tmp_path / "mended"
+    output, fixed = tmp_path / "shelf.txt", tmp_path / "fixed"
     environment = {
         "SHELF_OUTPUT": str(output),
-        "MENDED": str(mended),
+        "FIXED": str(fixed),
         "HEARTBEAT_INTERVAL_SECS": "1",
         "CONVEYOR_DISCOVERY__INTERVAL_MS": "500",
     }
@@ -89,7 +89,7 @@ async def test_letters_are_found_shown_and_redriven(tmp_path: Path) -> None:
 
             few = await running.conveyor("dlq", "redrive", "parcels", "--dry-run")
             assert few.endswith(" dead letters would be sent\n")
-            mended.touch()
+            fixed.touch()
             await running.conveyor("dlq", "redrive", "parcels")
             assert written() == set(range(COUNT))
             assert "no dead letters" in await running.conveyor("dlq", "ls", "parcels")

@@ -67,7 +67,7 @@ async def told(login: Path, wanted: dict[str, str], gone: tuple[str, ...] = ()) 
 @pytest.mark.long
 @pytest.mark.asyncio
 @pytest.mark.timeout(400)
-async def test_what_is_wrong_is_named_until_it_is_mended(tmp_path: Path) -> None:
+async def test_what_is_wrong_is_named_until_it_is_fixed(tmp_path: Path) -> None:
     """Each problem is reported until it is fixed, also after a leader change."""
     library = wall_clock.build(tmp_path)
     if isinstance(library, str):
@@ -110,8 +110,8 @@ async def test_what_is_wrong_is_named_until_it_is_mended(tmp_path: Path) -> None
             "backup.keep is 7 on router 3; 50 on router 1, router 2": "the routers",
             **settings,
         }
-        mended = {"s ahead of that of router": "sidecar ill", "expires in 10 hours": "sidecar ill"}
-        assert await told(login, lasting | mended | {"has 0.0 GiB left": "sidecar ill"}) == 1
+        fixed = {"s ahead of that of router": "sidecar ill", "expires in 10 hours": "sidecar ill"}
+        assert await told(login, lasting | fixed | {"has 0.0 GiB left": "sidecar ill"}) == 1
         disk.fill()
         await told(login, {"its disk is full": "sidecar ill"})
 
@@ -123,10 +123,10 @@ async def test_what_is_wrong_is_named_until_it_is_mended(tmp_path: Path) -> None
             assert bool(status.settings) is is_told
         leader = routers[status.leader_id - 1]
         leader.kill()
-        await told(login, mended | settings | {"does not respond": f"router {status.leader_id}"})
+        await told(login, fixed | settings | {"does not respond": f"router {status.leader_id}"})
 
         leader.start()
         disk.clear()
         clock.shift(0)
         certificate(tmp_path, authority, "ill", 0)
-        assert await told(login, lasting, (*mended, "disk is full", "does not respond")) == 0
+        assert await told(login, lasting, (*fixed, "disk is full", "does not respond")) == 0

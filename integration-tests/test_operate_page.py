@@ -16,7 +16,7 @@ def page(name: str) -> str:
 
 
 @pytest.mark.timeout(300)
-def test_a_cluster_is_formed_mended_restored_and_upgraded(tmp_path: Path) -> None:
+def test_a_cluster_is_formed_fixed_restored_and_upgraded(tmp_path: Path) -> None:
     """The other pages use the cluster that cluster.md starts, so they run before it is stopped."""
     base = free_base(30) // 10 * 10 + 10
     ports = {"5005": str(base)[:-1], "5006": str(base + 10)[:-1]}

@@ -49,7 +49,7 @@ async def rows(running: Deployment, *arguments: str) -> list[dict[str, Any]]:
 async def test_all_that_a_cluster_holds_can_be_read_as_tables(tmp_path: Path) -> None:
     environment = {
         "SHELF_OUTPUT": str(tmp_path / "shelf.txt"),
-        "MENDED": str(tmp_path / "mended"),
+        "FIXED": str(tmp_path / "fixed"),
         "HEARTBEAT_INTERVAL_SECS": "1",
         "CONVEYOR_DISCOVERY__INTERVAL_MS": "500",
     }

@@ -1,6 +1,6 @@
 """A source of parcels, a transform that crashes on one, and a sink that rejects some.
 
-Both failures stop once the file that `MENDED` names exists.
+Both failures stop once the file that `FIXED` names exists.
 """
 
 import os
@@ -14,7 +14,7 @@ COUNT = 60
 DEADLY = 23
 REFUSED = frozenset({5, 31, 47})
 OUTPUT = Path(os.environ["SHELF_OUTPUT"])
-MENDED = Path(os.environ["MENDED"])
+FIXED = Path(os.environ["FIXED"])
 
 
 @source(bounded=True)
@@ -25,7 +25,7 @@ async def parcels(resume: int | None) -> AsyncGenerator[tuple[Record, int], None
 
 @transform
 def stamp(number: int) -> int:
-    if number == DEADLY and not MENDED.exists():
+    if number == DEADLY and not FIXED.exists():
         os.kill(os.getpid(), signal.SIGKILL)
     return number
 
@@ -33,7 +33,7 @@ def stamp(number: int) -> int:
 @sink
 def shelf(numbers: list[int]) -> None:
     """Reject the bad parcels individually, and write a line for each other parcel."""
-    misfits = {place: n for place, n in enumerate(numbers) if n in REFUSED and not MENDED.exists()}
+    misfits = {place: n for place, n in enumerate(numbers) if n in REFUSED and not FIXED.exists()}
     with OUTPUT.open("a") as file:
         file.writelines(f"{n}\n" for place, n in enumerate(numbers) if place not in misfits)
     if misfits:

@@ -1,6 +1,6 @@
 """A web shop with some rejected orders, a slow ledger and a failing mail server.
 
-No order is rejected once the file that `MENDED` names exists.
+No order is rejected once the file that `FIXED` names exists.
 """
 
 import asyncio
@@ -10,7 +10,7 @@ from pathlib import Path
 
 from conveyor_sdk import Record, Reject, Retry, run, sink, source, transform
 
-MENDED = Path(os.environ["MENDED"])
+FIXED = Path(os.environ["FIXED"])
 TOGETHER, PAUSE_S = 5, float(os.environ.get("SHOP_PAUSE_S", "0.25"))
 ITEMS = ("tea", "lamp", "chair", "<b>book</b>")
 """One name contains markup, to test escaping."""
@@ -34,9 +34,9 @@ async def orders(partition: str, resume: int | None) -> AsyncGenerator[tuple[Rec
 
 @transform
 def validated(order: dict) -> dict:
-    if order["order"] % 41 == 5 and not MENDED.exists():
+    if order["order"] % 41 == 5 and not FIXED.exists():
         raise Reject(f"{order['item']!r} is not in the catalogue")
-    if order["order"] % 201 == 7 and not MENDED.exists():
+    if order["order"] % 201 == 7 and not FIXED.exists():
         raise Reject("no delivery to this address")
     return order
 

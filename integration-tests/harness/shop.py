@@ -68,11 +68,11 @@ class Shop:
 
     Attributes:
         running: Its cluster.
-        mended: A file that, once it exists, stops orders from being rejected.
+        fixed: A file that, once it exists, stops orders from being rejected.
     """
 
     running: Deployment
-    mended: Path
+    fixed: Path
     _shown: dict[str, str]
 
     def address(self, router: LocalProcess) -> str:
@@ -90,9 +90,9 @@ async def shop(
     directory: Path, pipelines: str = PIPELINES, pause_s: float = 0.25
 ) -> AsyncIterator[Shop]:
     """Run the shop. Each source pauses for `pause_s` between groups of orders."""
-    mended = directory / "mended"
+    fixed = directory / "fixed"
     environment = {
-        "MENDED": str(mended),
+        "FIXED": str(fixed),
         "SHOP_PAUSE_S": str(pause_s),
         "HEARTBEAT_INTERVAL_SECS": "1",
         "CONVEYOR_DISCOVERY__INTERVAL_MS": "500",
@@ -104,7 +104,7 @@ async def shop(
         running.cluster.start()
         await running.wait_for_services(7)
         await running.apply_documents(pipelines)
-        yield Shop(running, mended, shown)
+        yield Shop(running, fixed, shown)
         for process in running.cluster.processes.values():
             if process.running:
                 process.kill()  # The ledger would be slow to drain.

@@ -100,14 +100,14 @@ async def test_records_wait_while_a_plain_service_refuses_the_token(
     router, sidecar, serve, tmp_path: Path, way: str
 ) -> None:
     """A rejected token uses no attempt, and is redacted if the service echoes it."""
-    wanted, mended, refused, written = "another-token-entirely", False, 0, []
+    wanted, fixed, refused, written = "another-token-entirely", False, 0, []
 
     async def write(data: bytes, context: grpc.aio.ServicerContext) -> bytes:
         nonlocal refused, wanted
         shown = dict(context.invocation_metadata())["authorization"]
         if shown != f"Bearer {wanted}":
             refused += 1
-            if mended and sink_pb2.SinkRequest.FromString(data).records:
+            if fixed and sink_pb2.SinkRequest.FromString(data).records:
                 wanted = TOKEN  # The token changes between a call and the sidecar's check of it.
             await context.abort(grpc.StatusCode.UNAUTHENTICATED, f"{shown} is unknown")
         written.extend(sink_pb2.SinkRequest.FromString(data).records)
@@ -135,7 +135,7 @@ async def test_records_wait_while_a_plain_service_refuses_the_token(
         await router.until(lambda: refused > 6 and told())
         assert f"the same {VARIABLE}" in told()
         assert TOKEN not in told()
-        mended = True
+        fixed = True
         await router.until(lambda: any(one.finished for one in router.positions.values()))
     assert len(written) == 10
     assert not list(read_dead_letters(tmp_path / "b" / "dead-letters" / "default~p"))

@@ -38,7 +38,7 @@ def test_keys_and_their_folders_are_made_for_their_owner(files: IdentityFiles) -
     assert mode(files.key.parent.parent) == 0o700
 
 
-def test_a_loose_key_is_mended_with_a_warning(
+def test_a_loose_key_is_fixed_with_a_warning(
     files: IdentityFiles, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Copying and Kubernetes volumes leave such permissions."""

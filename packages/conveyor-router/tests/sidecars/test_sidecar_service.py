@@ -297,7 +297,7 @@ async def test_a_killer_is_known_to_every_sidecar_of_its_pipeline(cluster: Any) 
     assert not (await next_table(updates)).table.pipelines[0].quarantine
     await cluster.sidecars.quarantine_records("default/flights", [record])
     assert (await next_table(updates)).table.pipelines[0].quarantine == [record]
-    await cluster.sidecars.release_records("default/flights", [record.fingerprint], "mended")
+    await cluster.sidecars.release_records("default/flights", [record.fingerprint], "fixed")
     assert not (await next_table(updates)).table.pipelines[0].quarantine
     await updates.aclose()
 

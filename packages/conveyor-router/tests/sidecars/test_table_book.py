@@ -144,7 +144,7 @@ class World:
                     C.ReleaseRecords(
                         pipeline_id=f"default/{pipeline}",
                         fingerprints=(f"{chance.randrange(9):032}",),
-                        reason="mended",
+                        reason="fixed",
                     )
                 )
             case 11:

@@ -76,7 +76,7 @@ def test_where_nothing_is_left_one_question_is_enough() -> None:
     assert bench.one(CommitPositions).positions[0].finished
 
 
-def test_a_service_that_fails_is_asked_until_it_is_mended() -> None:
+def test_a_service_that_fails_is_asked_until_it_is_fixed() -> None:
     """A failed flush is retried forever, because dead-lettering it would lose the other windows."""
     bench = asked()
     for kind in (FailureKind.RETRY, FailureKind.REJECT, None) * 3:
