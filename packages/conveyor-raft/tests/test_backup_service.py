@@ -121,9 +121,11 @@ async def test_a_backup_of_a_follower_is_restored_by_everybody(
         assert await states(leader, *others) == [expected] * 3
         assert {node.generation for node in (leader, *others)} == {2}
         assert {node.status().generation for node in others} == {2}
+        # A slow restore advances the applied index one time slice before the event is recorded.
+        await leader.propose(put("afterwards", b"works"))
+        await all_applied(leader, others)
         for node in (leader, *others):
             assert RaftEvent.GENERATION_BEGAN in {e.event for e in node.events.recent()}
-        await leader.propose(put("afterwards", b"works"))
 
 
 async def test_a_node_that_was_away_restores_when_it_comes_back(tmp_path: Path) -> None:

@@ -6,7 +6,7 @@ import asyncio
 import hashlib
 import io
 import socket
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -283,7 +283,19 @@ async def test_a_peer_that_breaks_inside_is_reported(listener: Callable[..., Lis
     await second.close()
 
 
-async def test_one_dead_peer_delays_nobody(listener: Callable[..., Listener]) -> None:
+@pytest.fixture
+def unreachable() -> Iterator[str]:
+    """A loopback address whose backlog is full, so that a connection attempt gets no response."""
+    with (
+        socket.create_server(("127.0.0.1", 0), backlog=0) as full,
+        socket.create_connection(full.getsockname()),
+    ):
+        yield f"127.0.0.1:{full.getsockname()[1]}"
+
+
+async def test_one_dead_peer_delays_nobody(
+    listener: Callable[..., Listener], unreachable: str
+) -> None:
     """Unresponsive and unreachable peers do not delay messages to a healthy one."""
     silent = socket.create_server(("127.0.0.1", 0))
     port = silent.getsockname()[1]
@@ -291,7 +303,7 @@ async def test_one_dead_peer_delays_nobody(listener: Callable[..., Listener]) ->
     first, second = GrpcTransport("127.0.0.1:0"), GrpcTransport("127.0.0.1:0")
     a.address, b.address = await first.start(a), await second.start(b)
     dead = Member(NodeId(3), f"127.0.0.1:{port}")
-    gone = Member(NodeId(4), "192.0.2.1:7000")
+    gone = Member(NodeId(4), unreachable)
     first.connect(a.own, [dead, gone, a.member(), b.member()])
     await a.until(lambda: a.peers.get(2) is True)
     for term in range(1, 1_001):

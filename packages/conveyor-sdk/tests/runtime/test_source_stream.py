@@ -81,6 +81,12 @@ class Sidecar:
         return batches, answer
 
 
+@pytest.fixture
+def no_pauses(monkeypatch):
+    """Keep a slow machine from causing timed pauses, which cut batches and outlast `settled`."""
+    monkeypatch.setattr("conveyor_sdk._runtime.sources.loop_share.HELD_S", 60)
+
+
 def payloads(batches):
     return [record.payload for batch in batches for record in batch.records]
 
@@ -94,11 +100,11 @@ def counter(count, **options):
 
 
 @pytest.mark.asyncio
+@pytest.mark.usefixtures("no_pauses")
 async def test_a_bounded_source_is_read_to_its_end_in_full_batches(monkeypatch):
     """All records arrive in order, in growing batches, followed by Finished."""
     monkeypatch.setattr(partition_stream, "LINGER_S", 60)
     monkeypatch.setattr(partition_stream, "QUICK_S", 60)
-    monkeypatch.setattr("conveyor_sdk._runtime.sources.loop_share.HELD_S", 60)
     async with Sidecar(counter(4000)) as sidecar:
         await sidecar.open()
         await sidecar.grant()
@@ -111,6 +117,7 @@ async def test_a_bounded_source_is_read_to_its_end_in_full_batches(monkeypatch):
 
 
 @pytest.mark.asyncio
+@pytest.mark.usefixtures("no_pauses")
 async def test_nothing_is_sent_without_credit():
     """A batch may exceed the byte credit, but never the record credit."""
     async with Sidecar(counter(100)) as sidecar:
@@ -136,6 +143,7 @@ async def test_nothing_is_sent_without_credit():
 
 
 @pytest.mark.asyncio
+@pytest.mark.usefixtures("no_pauses")
 async def test_the_generator_runs_ahead_by_one_batch_at_most():
     """A source that never waits does not fill the memory while there is no credit."""
     pulled = 0
@@ -158,6 +166,7 @@ async def test_the_generator_runs_ahead_by_one_batch_at_most():
 
 
 @pytest.mark.asyncio
+@pytest.mark.usefixtures("no_pauses")
 @pytest.mark.parametrize(
     ("waiting_max", "sizes"), [(1, [500, 500, 1000, 2000, 2000]), (0, [500] * 5)]
 )
@@ -166,7 +175,6 @@ async def test_batches_that_wait_for_credit_grow_unless_many_do(monkeypatch, wai
     monkeypatch.setattr(partition_stream, "LINGER_S", 60)
     monkeypatch.setattr(partition_stream, "QUICK_S", 0)
     monkeypatch.setattr(partition_stream, "WAITING_MAX", waiting_max)
-    monkeypatch.setattr("conveyor_sdk._runtime.sources.loop_share.HELD_S", 60)
     async with Sidecar(counter(PLENTY)) as sidecar:
         await sidecar.open()
         sent_bytes = 0
@@ -380,6 +388,7 @@ async def test_revoking_closes_the_generator_and_names_the_position():
 
 
 @pytest.mark.asyncio
+@pytest.mark.usefixtures("no_pauses")
 async def test_opening_again_starts_anew():
     """A second open replaces the first and drops the first one's unsent records."""
     async with Sidecar(counter(20)) as sidecar:
@@ -704,6 +713,7 @@ async def test_a_function_for_ended_that_fails_is_called_again(error, caplog):
 
 
 @pytest.mark.asyncio
+@pytest.mark.usefixtures("no_pauses")
 async def test_what_a_source_has_yielded_is_sent_when_its_process_stops():
     """On shutdown the generator is closed, and its last records are sent given credit."""
     waiting, closed = asyncio.Event(), asyncio.Event()
@@ -735,6 +745,7 @@ async def test_what_a_source_has_yielded_is_sent_when_its_process_stops():
 
 
 @pytest.mark.asyncio
+@pytest.mark.usefixtures("no_pauses")
 async def test_a_queue_hears_of_all_that_it_gave_before_its_process_stops():
     """Shutdown waits for acknowledgements, so that a queue does not redeliver its records."""
     heard = []
