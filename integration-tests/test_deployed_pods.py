@@ -17,7 +17,7 @@ from harness import namespaces
 from harness.apps import app
 from harness.kubernetes_api import NAME as API
 from harness.kubernetes_api import KubernetesApi
-from harness.loopback_kubelet import is_serving
+from harness.loopback_kubelet import is_serving_from
 from harness.name_server import name_server
 from harness.namespaces import Host, network
 from harness.pod_secrets import PodSecrets
@@ -153,9 +153,9 @@ async def pods(tmp_path: Path) -> AsyncIterator[Pods]:
                 yield Pods(cluster, hosts, api)
 
 
-def said(host: Host, address: str, probe: Data) -> bool:
-    """Run a probe over the network, as the kubelet does."""
-    return host.within(lambda: is_serving(f"{address}:{probe['grpc']['port']}", probe))
+async def said(host: Host, address: str, probe: Data) -> bool:
+    """Run a probe over the network, as the kubelet does, while the API server keeps responding."""
+    return await asyncio.to_thread(is_serving_from, host, address, probe)
 
 
 async def ready(pods: Pods, number: int, container: Data = CONTAINER) -> None:
@@ -207,7 +207,7 @@ async def test_routers_and_sidecars_find_each_other_and_get_ready(pods: Pods) ->
     sidecar, output = with_services(pods)
     for number in NUMBERS:
         await ready(pods, number)
-        assert said(pods.hosts[0], pods.hosts[number - 1].address, CONTAINER["livenessProbe"])
+        assert await said(pods.hosts[0], pods.hosts[number - 1].address, CONTAINER["livenessProbe"])
     for number in (len(NUMBERS) + 1, len(NUMBERS) + 2):
         await ready(pods, number, sidecar)
 

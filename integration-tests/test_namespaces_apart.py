@@ -129,6 +129,30 @@ async def said(channel: LeaderChannel, rpc: Rpc, request: Any) -> str:
     return re.sub(r"\d+", "#", heard)
 
 
+async def names(admin: RouterAdminClient, kind: str, namespace: str) -> list[str]:
+    return [one.name for one in (await admin.list(kind, namespace=namespace)).resources]
+
+
+async def planned(admin: RouterAdminClient, name: str, source: str) -> Any:
+    """Wait until the planner reports that a pipeline of `shop` waits for this source."""
+    async with asyncio.timeout(30):
+        while True:
+            status = await admin.pipeline_status(name, namespace="shop")
+            if f"named '{source}'" in status.summary.reason:
+                return status
+            await asyncio.sleep(0.02)
+
+
+async def settled(admin: RouterAdminClient, request: Any, response: str) -> None:
+    """Wait for the planner's reaction to a request, because it changes later responses."""
+    if "applied: true" in response and hasattr(request, "documents"):
+        await planned(admin, "flights", json.loads(request.documents[0])["spec"]["source"])
+    elif "deleted: true" in response and getattr(request, "kind", "") == "Pipeline":
+        async with asyncio.timeout(30):
+            while "flights" in await names(admin, "Pipeline", "shop"):
+                await asyncio.sleep(0.02)
+
+
 @pytest.mark.parametrize("who", ASKING, ids=str)
 async def test_what_is_elsewhere_and_what_is_not_are_answered_alike(
     router: SecuredRouter, who: Principal
@@ -143,12 +167,14 @@ async def test_what_is_elsewhere_and_what_is_not_are_answered_alike(
         await admin.apply(
             [as_bytes(pipeline("bank", "bank-ledger")), as_bytes(pipeline("shop", "x"))]
         )
+        await planned(admin, "flights", "x")
         async with router.channel(who) as asking:
             for rpc in every_rpc():
                 if rpc.service not in served or rpc.name in LEAVING:
                     continue
                 for base in requests_about(rpc):
-                    await said(asking, rpc, base)  # The first request may change the state.
+                    # The first request may change the state.
+                    await settled(admin, base, await said(asking, rpc, base))
                     for place, write in text_fields(base):
                         pairs = [(one, one.replace("bank", "bonk")) for one in THERE]
                         requests = [with_text(base, write, one) for pair in pairs for one in pair]
@@ -160,8 +186,7 @@ async def test_what_is_elsewhere_and_what_is_not_are_answered_alike(
                         ]
         assert not different, [(*one[:2], one[2][-300:], one[3][-300:]) for one in different]
         state = {
-            kind: [one.name for one in (await admin.list(kind, namespace="bank")).resources]
-            for kind in ("Pipeline", "Sidecar", "Service")
+            kind: await names(admin, kind, "bank") for kind in ("Pipeline", "Sidecar", "Service")
         }
     assert state == {"Pipeline": ["flights"], "Sidecar": ["bank-1"], "Service": ["bank-1-ledger"]}
 
@@ -183,11 +208,6 @@ async def test_a_pipeline_that_waits_does_not_say_who_has_its_service(
             document["metadata"]["name"] = name = f"after-{source}"
             answer = str(await admin.apply([as_bytes(document)], dry_run=True))
             await admin.apply([as_bytes(document)])
-            status = ""
-            async with asyncio.timeout(30):
-                while f"named '{source}'" not in status:  # the planner has looked at it
-                    await asyncio.sleep(0.05)
-                    found = await admin.pipeline_status(name, namespace="shop")
-                    status = found.summary.reason
-            heard.append(re.sub(r"\d+", "#", f"{answer} {status} {found.problems}"))
+            found = await planned(admin, name, source)
+            heard.append(re.sub(r"\d+", "#", f"{answer} {found.summary.reason} {found.problems}"))
     assert heard[0] == heard[1].replace("bonk", "bank")

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import selectors
+import socket
 import sys
+import threading
 from base64 import b64decode
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +16,7 @@ import grpc
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from conveyor_cli.processes import LocalCluster, LocalProcess, program
+from harness.namespaces import Host
 from harness.real_kubernetes import Kubernetes
 
 Data = dict[str, Any]
@@ -105,3 +110,38 @@ def is_serving(address: str, probe: Data) -> bool:
         except grpc.RpcError:
             return False
         return bool(answer.status == health_pb2.HealthCheckResponse.SERVING)
+
+
+def is_serving_from(host: Host, address: str, probe: Data) -> bool:
+    """Run a probe from a host of a private network.
+
+    gRPC connects in its own threads, which stay in the network namespace that first used it. The
+    connection is therefore made here, and gRPC reaches it through a relay on loopback.
+    """
+    try:
+        far = host.within(lambda: socket.create_connection((address, probe["grpc"]["port"]), 2))
+    except OSError:
+        return False
+    with far, socket.create_server(("127.0.0.1", 0)) as listener:
+        relay = threading.Thread(target=_relay, args=(listener, far))
+        relay.start()
+        try:
+            return is_serving(f"127.0.0.1:{listener.getsockname()[1]}", probe)
+        finally:
+            with suppress(OSError):
+                far.shutdown(socket.SHUT_RDWR)
+            relay.join()
+
+
+def _relay(listener: socket.socket, far: socket.socket) -> None:
+    """Copy data between `far` and the listener's first client, until either closes."""
+    listener.settimeout(2)
+    with suppress(OSError), listener.accept()[0] as near, selectors.DefaultSelector() as selector:
+        selector.register(near, selectors.EVENT_READ, (near, far))
+        selector.register(far, selectors.EVENT_READ, (far, near))
+        while True:
+            for key, _ in selector.select():
+                origin, destination = key.data
+                if not (data := origin.recv(65_536)):
+                    return
+                destination.sendall(data)
