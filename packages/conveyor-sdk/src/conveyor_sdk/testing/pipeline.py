@@ -8,6 +8,7 @@ import sys
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from datetime import timedelta
 from time import time_ns
+from typing import Literal
 
 from conveyor_sdk.errors import SdkError
 from conveyor_sdk.handlers.calls.called_service import CalledService
@@ -59,6 +60,7 @@ def run_pipeline(
     crashes: float = 0,
     seed: int | None = None,
     fresh: bool = False,
+    order: Literal["none", "key", "partition"] = "none",
 ) -> PipelineRun:
     """Run services as a pipeline in this process, and return what happened to the records.
 
@@ -88,6 +90,7 @@ def run_pipeline(
             crashes=crashes,
             seed=seed,
             fresh=fresh,
+            order=order,
         )
     )
 
@@ -109,6 +112,7 @@ async def run_pipeline_async(
     crashes: float = 0,
     seed: int | None = None,
     fresh: bool = False,
+    order: Literal["none", "key", "partition"] = "none",
 ) -> PipelineRun:
     """Run services as a pipeline until its sources are finished.
 
@@ -146,6 +150,7 @@ async def run_pipeline_async(
         fresh: Start like a newly applied pipeline, with empty `State` and no deduplication records.
             Rows in your own tables are kept. A transform that names no database always starts
             fresh, in a temporary one.
+        order: The `order` of every edge. With `"key"`, tables are split by key as in a cluster.
 
     Returns:
         What happened to the records. Each is counted once, however often it was delivered.
@@ -177,7 +182,7 @@ async def run_pipeline_async(
         crashes=crashes,
         seed=(secrets.randbelow(10**6) if seed is None else seed) if by_chance else None,
         incarnation=time_ns() if fresh else 0,
-        table_outputs=table_outputs(sources, stages),
+        table_outputs=table_outputs(sources, stages, order),
     )
     if not by_chance:
         return await Run(sources, stages, scenario).to_end()

@@ -14,7 +14,7 @@ import asyncio
 import heapq
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import accumulate, pairwise
 from typing import NamedTuple
 
@@ -45,6 +45,7 @@ class _SourceBatch:
         credit: The number of its records and placeholders.
         cut: The first and the end offset, if it is a cut of several rows.
         path: The path of its records.
+        times: The acknowledged event times that the watermark does not follow yet.
     """
 
     open: int
@@ -52,6 +53,7 @@ class _SourceBatch:
     credit: int
     cut: tuple[int, ...] = ()
     path: int = 0
+    times: list[int] = field(default_factory=list)
 
 
 class Arrival(NamedTuple):
@@ -197,13 +199,19 @@ class SourceReader:
 
     async def ended(self, arrivals: Sequence[Arrival]) -> None:
         """Acknowledge records."""
-        times = [one.event_time for one in arrivals if one.event_time is not None]
+        times: list[int] = []
+        for arrival in arrivals:
+            batch = arrival.batch
+            batch.open -= 1
+            batch.times += [] if arrival.event_time is None else [arrival.event_time]
+            # The other key buckets of a cut can have earlier rows.
+            if not (batch.cut and batch.open):
+                times += batch.times
+                batch.times.clear()
         # Unopened partitions hold back the watermark.
         if times and not (self._source.bounded and self._unopened):
             self.reached = max(times if self.reached is None else [self.reached, *times])
         self.last_arrival = arrivals[-1].at
-        for arrival in arrivals:
-            arrival.batch.open -= 1
         await self._commit()
 
     async def close(self) -> None:
