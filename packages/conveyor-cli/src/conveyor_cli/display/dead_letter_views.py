@@ -52,7 +52,12 @@ def letter_text(data: Mapping[str, Any], found: wire.Letter) -> str:
     ]
     if data["replay"]:
         lines.append(f"sent       by {data['replay']}, and not known to be acknowledged")
-    if record is None:
+    if record is None and not data["size"]:
+        lines.append(
+            "record     not stored, so it cannot be redriven; push a corrected record, or fix the "
+            "source and seek"
+        )
+    elif record is None:
         lines.append(f"record     not stored: {data['size']} bytes, sha256 {data['sha256'] or '-'}")
     else:
         lines += [
@@ -89,7 +94,10 @@ def _left(total: wire.RedriveProgress) -> list[str]:
     """Describe the dead letters that cannot be redriven as they are."""
     words = []
     if total.unfit:
-        words.append(f"{total.unfit} cannot be redriven: their records were not stored")
+        words.append(
+            f"{total.unfit} cannot be redriven: their records were not stored. Their dead letters "
+            "are kept; push corrected records, or fix the source and seek"
+        )
     if total.stray:
         words.append(f"{total.stray} need --to: their stage is no longer in the pipeline")
     return words

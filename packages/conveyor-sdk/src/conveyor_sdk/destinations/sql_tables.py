@@ -27,12 +27,18 @@ def matched_columns(
 ) -> dict[str, pa.Array]:
     """Return arrays by the names of their columns in a database table.
 
+    An array of nulls needs no column. Otherwise one record with an extra field would fail every
+    row that shares its inferred schema.
+
     Raises:
         ValueError: The table lacks a column, or two arrays belong to one column.
     """
     matched = {}
+    has_known = any(_spelling(name, stored) is not None for name in arrays)
     for name, array in arrays.items():
         column = _spelling(name, stored)
+        if column is None and has_known and array.null_count == len(array):
+            continue
         if column is None:
             raise ValueError(
                 f"table {table} has no column {name!r}. Add the column, or drop or rename it in"

@@ -170,11 +170,14 @@ class TableBuilder:
     Args:
         schema: The tables' schema. Other fields of a record are ignored, and missing ones are null.
             If None, the schema is inferred, and later records can only widen it.
+
+    Attributes:
+        inferred: The types so far. A build replaces this dictionary and never changes it.
     """
 
     def __init__(self, schema: pa.Schema | None = None) -> None:
         self._declared = schema
-        self._inferred: dict[str, pa.DataType] = {}
+        self.inferred: dict[str, pa.DataType] = {}
         is_exact = schema is not None and any("decimal" in str(one) for one in schema.types)
         self._loads = json_text.loads_exact if is_exact else json_text.loads
 
@@ -199,7 +202,7 @@ class TableBuilder:
             if len(arrays) == len(columns):
                 break
         if self._declared is None:
-            self._inferred = dict(zip(schema.names, schema.types, strict=True))
+            self.inferred = dict(zip(schema.names, schema.types, strict=True))
         table = pa.Table.from_arrays(arrays, schema=schema)
         if not arrays:
             why = "the record has no fields, so the table would have no columns; declare schema="
@@ -208,7 +211,7 @@ class TableBuilder:
 
     def _columns(self, rows: Sequence[dict[str, Any]]) -> Iterator[tuple[pa.Field, Sequence[Any]]]:
         """Yield each column's declared or widened field, and its values."""
-        known, declared = self._inferred, self._declared
+        known, declared = self.inferred, self._declared
         if declared is not None:
             names = declared.names
         elif known.keys() >= set().union(*rows):

@@ -24,6 +24,9 @@ if TYPE_CHECKING:
 
 _ROWS_ON_LOOP = 10_000
 """A larger frame is converted to Arrow in a thread."""
+_NO_REDRIVE = (
+    ". This dead letter cannot be redriven: push the corrected row, or fix the source and seek"
+)
 
 Unsent = Callable[[object, str, str], source_pb2.Oversize]
 """Returns the placeholder for a position, a reason and a detail."""
@@ -98,7 +101,7 @@ class TableQueue:
                 self._add(output)
             else:
                 run.last = output.offset
-                run.add_unsent(unsent(*output))
+                run.add_unsent(unsent(output.offset, output.reason + _NO_REDRIVE, output.text))
                 run.marks.append(output.offset)
             while run.full:
                 await self._sent_some()

@@ -127,7 +127,13 @@ class Isolation:
     async def _bisected(self, batch: Batch, error: BaseException) -> BaseException | None:
         """Return the outcome of a table whose failure is final, or None if it has succeeded."""
         place = batch.inputs[0]
-        search = _Search(self._work, batch, self._is_final, has_good=place in self.partly_good)
+        search = _Search(
+            self._work,
+            batch,
+            self._is_final,
+            has_good=place in self.partly_good,
+            may_sample=self._work.is_reversible or self._turn is None,
+        )
         with self._work.trial():
             await search.run(self._time)
         if search.is_hopeless:
@@ -143,7 +149,7 @@ class Isolation:
 
     async def _partial(self, batch: Batch, partial: Partial) -> None:
         """Fail the rows that the handler has named, and handle the inputs that have none."""
-        if not partial.failures or not all(0 <= row < len(batch) for row in partial.failures):
+        if not _lists_rows(partial, len(batch)):
             why = f"Partial must list rows of the table, which has {len(batch)}"
             self._fail(batch, TableRejected(why))
             return
@@ -184,6 +190,9 @@ class Isolation:
 class _Search:
     """The bisection of one table that is known to fail.
 
+    If `may_sample` is False, no row is tried before an earlier one, because it would be written out
+    of order. The table is then blamed if its first `BAD_ROWS_MAX` rows fail.
+
     Attributes:
         bad: The error of each bad row, by its index in the batch.
         interruption: A failure that was not final, such as `Busy`, and that stopped the search.
@@ -197,12 +206,13 @@ class _Search:
         is_final: Callable[[BaseException], bool],
         *,
         has_good: bool,
+        may_sample: bool,
     ) -> None:
         self.bad: dict[int, BaseException] = {}
         self.interruption: BaseException | None = None
         self.is_hopeless = False
         self._work, self._batch, self._is_final = work, batch, is_final
-        self._has_good = has_good
+        self._has_good, self._may_sample = has_good, may_sample
         self._open = np.ones(len(batch), bool)
 
     async def run(self, time: CallTime) -> None:
@@ -210,8 +220,8 @@ class _Search:
         pending = _halves(np.arange(len(self._batch)))
         while pending and self.interruption is None:
             if len(self.bad) >= BAD_ROWS_MAX or (self.bad and self._has_good and time.over):
-                return
-            if len(self.bad) > 1 and not self._has_good:
+                break
+            if len(self.bad) > 1 and not self._has_good and self._may_sample:
                 await self._sample()
                 if not self._has_good:
                     self.is_hopeless = self.interruption is None
@@ -227,7 +237,11 @@ class _Search:
         rows = np.flatnonzero(self._open)
         spaced = np.linspace(0, len(rows) - 1, min(SAMPLE_ROWS, len(rows))).round().astype(int)
         for at in spaced.tolist():
-            if await self._probe(rows[at : at + 1]) or self.interruption is not None:
+            with self._work.trial():
+                is_good = await self._probe(rows[at : at + 1])
+            if is_good:  # If it is undone, it is tried again in its turn: it may then conflict.
+                self._open[rows[at]] = self._work.is_reversible
+            if is_good or self.interruption is not None:
                 return
 
     async def _probe(self, part: Indexes) -> bool:
@@ -236,11 +250,26 @@ class _Search:
             self._has_good, self._open[part] = True, False
         elif not self._is_final(error):
             self.interruption = error
+        elif isinstance(cause := meant(error), Partial) and _lists_rows(cause, len(part)):
+            self._note_partial(part, cause)
         elif len(part) == 1:
-            cause = meant(error)
-            own = cause.failures.get(0, error) if isinstance(cause, Partial) else error
-            self.bad[int(part[0])], self._open[part] = own, False
+            self.bad[int(part[0])], self._open[part] = error, False
         return error is None
+
+    def _note_partial(self, part: Indexes, partial: Partial) -> None:
+        """Note the listed rows. Without a rollback the others are written, and must not recur."""
+        for row, error in partial.failures.items():
+            if self._is_final(error):
+                self.bad[int(part[row])], self._open[part[row]] = error, False
+            else:
+                self.interruption = error
+        if not self._work.is_reversible:
+            self._open[part] = False
+            self._has_good |= len(partial.failures) < len(part)
+
+
+def _lists_rows(partial: Partial, count: int) -> bool:
+    return bool(partial.failures) and all(0 <= row < count for row in partial.failures)
 
 
 def _halves(part: Indexes) -> list[Indexes]:

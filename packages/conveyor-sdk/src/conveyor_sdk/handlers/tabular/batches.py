@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import itertools
 import json
-from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections.abc import Container, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
+from typing import NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -18,6 +19,7 @@ from conveyor_sdk.handlers.calls.record_requests import RecordsRequest
 from conveyor_sdk.tables import ipc
 from conveyor_sdk.tables.frames import to_arrow
 from conveyor_sdk.tables.json_rows import TableBuilder
+from conveyor_sdk.tables.json_texts import is_list
 from conveyor_sdk.tables.row_metadata import (
     EVENT_TIME,
     KEY,
@@ -34,6 +36,27 @@ _BUILDERS_MAX = 256
 _ARROW_START = b"\xff\xff\xff\xff"
 
 
+class Widening(NamedTuple):
+    """Records that have changed an inferred schema: its builder, its earlier types, and by input
+    their payloads.
+    """
+
+    builder: TableBuilder
+    before: dict[str, pa.DataType]
+    payloads: dict[int, bytes]
+
+
+def narrow_schemas(batches: Sequence[Batch], failed: Container[int]) -> None:
+    """Infer schemas again without the failed inputs, whose fields could fail later records."""
+    widenings = list({id(one.widening): one.widening for one in batches if one.widening}.values())
+    if not any(place in failed for one in widenings for place in one.payloads):
+        return
+    for one in reversed(widenings):
+        one.builder.inferred = one.before
+    for one in widenings:
+        one.builder.build([row for place, row in one.payloads.items() if place not in failed])
+
+
 @dataclass(frozen=True, eq=False)
 class Batch:
     """Rows from one or more inputs of a call.
@@ -44,6 +67,7 @@ class Batch:
         rows: For each row, its index in that input's table.
         records: The metadata of every input of the call.
         conformed: The rows in the handler's declared schema, if it has one.
+        widening: How the rows have changed the inferred schema, if they have.
     """
 
     received: pa.Table
@@ -51,6 +75,7 @@ class Batch:
     rows: Indexes
     records: Sequence[record_pb2.Record] = field(repr=False)
     conformed: pa.Table | None = None
+    widening: Widening | None = field(default=None, repr=False)
 
     def __len__(self) -> int:
         return len(self.places)
@@ -105,7 +130,8 @@ class Batch:
         first, count = int(indexes[0]), len(indexes)
         is_slice = indexes[-1] - first + 1 == count
         table = self.received.slice(first, count) if is_slice else self.received.take(indexes)
-        return Batch(table, self.places[indexes], self.rows[indexes], self.records)
+        places, rows = self.places[indexes], self.rows[indexes]
+        return Batch(table, places, rows, self.records, widening=self.widening)
 
     def of_inputs(self, places: Sequence[int]) -> Batch:
         """Return the rows of some of the inputs."""
@@ -220,7 +246,7 @@ class BatchReader:
         errors: dict[int, BaseException],
     ) -> Iterator[Batch]:
         payloads, first = [request.payloads[place] for place in places], records[places[0]]
-        table = None
+        table = widening = None
         if first.row_schema and self._schema is None:
             table = _restored(payloads, first.row_schema)
         if table is None:
@@ -229,11 +255,15 @@ class BatchReader:
                 self._builders.clear()
             if (builder := self._builders.get(stream)) is None:
                 builder = self._builders[stream] = TableBuilder(self._schema)
+            before = builder.inferred
             table, kept, faults = builder.build(payloads)
+            if builder.inferred != before:
+                widening = Widening(builder, before, {places[at]: payloads[at] for at in kept})
             errors.update({places[at]: CodecError(why) for at, why in faults.items()})
             places = [places[at] for at in kept]
         if places:
-            yield Batch(table, np.array(places), np.zeros(len(places), np.int64), records)
+            rows = np.zeros(len(places), np.int64)
+            yield Batch(table, np.array(places), rows, records, widening=widening)
 
 
 def _restored(payloads: Sequence[bytes], row_schema: bytes) -> pa.Table | None:
@@ -241,12 +271,28 @@ def _restored(payloads: Sequence[bytes], row_schema: bytes) -> pa.Table | None:
     try:
         schema = pa.ipc.read_schema(pa.py_buffer(row_schema))
         names = set(schema.names)
-        if any(set(json.loads(payload)) != names for payload in payloads):
-            return None
+        nested = [(one.name, one.type) for one in schema if one.type.num_fields]
+        for row in map(json.loads, payloads):
+            if set(row) != names or not all(_has_fields(row[name], kind) for name, kind in nested):
+                return None
     except (pa.ArrowException, OSError, ValueError, TypeError, RecursionError):
         return None
     built = TableBuilder(schema).build(payloads)
     return None if built.faults else built.table
+
+
+def _has_fields(value: object, kind: pa.DataType) -> bool:
+    """Whether the objects in a JSON value have exactly the fields of its type, at any depth."""
+    if isinstance(value, list) and is_list(kind):
+        inner = kind.value_type
+        return not inner.num_fields or all(_has_fields(one, inner) for one in value)
+    if isinstance(value, dict) and pa.types.is_map(kind):
+        return all(_has_fields(one, kind.item_type) for one in value.values())
+    if isinstance(value, dict) and pa.types.is_struct(kind):
+        return len(value) == kind.num_fields and all(
+            one.name in value and _has_fields(value[one.name], one.type) for one in kind
+        )
+    return True
 
 
 def _of_table(payload: bytes, records: Sequence[record_pb2.Record], place: int) -> Batch:

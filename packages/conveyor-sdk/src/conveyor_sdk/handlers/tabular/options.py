@@ -34,7 +34,7 @@ class TableOptions:
 
     def keyed(self, result: object) -> object:
         """Give a table the declared key and event-time columns. Other results are unchanged."""
-        if type(result) is list and any(map(is_table, result)):  # The results of a batch.
+        if type(result) is list and any(map(_holds_table, result)):  # The results of a batch.
             return list(map(self.keyed, result))
         if isinstance(result, Record) and is_table(result.value):
             return replace(result, value=self.keyed(result.value))
@@ -65,3 +65,7 @@ class TableOptions:
             Shape.ASYNC_GENERATOR: streamed,
         }
         return functools.wraps(function)(wrappers[shape_of(function)])
+
+
+def _holds_table(result: object) -> bool:
+    return is_table(result.value if isinstance(result, Record) else result)

@@ -11,7 +11,7 @@ import pyarrow as pa
 from conveyor_sdk.destinations.database import Transaction
 from conveyor_sdk.handlers.calls.called_service import CalledService
 from conveyor_sdk.handlers.tabular.bad_rows import Isolation
-from conveyor_sdk.handlers.tabular.batches import Batch, BatchReader
+from conveyor_sdk.handlers.tabular.batches import Batch, BatchReader, narrow_schemas
 from conveyor_sdk.handlers.tabular.options import TableOptions
 from conveyor_sdk.handlers.tabular.reports import Report
 from conveyor_sdk.tables.frames import form_for, from_arrow
@@ -77,6 +77,7 @@ class TableService(CalledService):
             if batch.inputs[0] not in isolation.errors:
                 self._usual = {batch.type: batch.received.schema}
         if isolation.errors:
+            narrow_schemas(batches, isolation.errors)
             Report(call.manifest_stage or call.stage or self.name, self._usual).finish(isolation)
 
 
