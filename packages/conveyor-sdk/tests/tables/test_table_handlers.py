@@ -290,7 +290,6 @@ def test_a_record_that_does_not_fit_is_one_dead_letter() -> None:
         (lambda table: table.select([]), "no columns"),
         (lambda table: table.append_column("n", table["n"]), "two columns named 'n'"),
         (lambda _: pd.DataFrame({"mixed": [1, "a"]}), "column mixed"),
-        (lambda _: pd.DataFrame({"bin": pd.cut([1], [0, 2])}), "column 'bin' has categories"),
     ],
 )
 def test_an_unusable_result_dead_letters_the_input(made: Any, words: str) -> None:

@@ -42,6 +42,8 @@ def parquet_tables(
             yield table, offset
     ```
 
+    Legacy INT96 timestamps are truncated to microseconds.
+
     Args:
         path: The path of the file.
         resume: The source's `resume` argument.
@@ -55,7 +57,10 @@ def parquet_tables(
     check_options(columns, schema)
     with waiting_for_repair(path), Path(path).open("rb") as file:
         try:
-            parquet = pq.ParquetFile(file, buffer_size=_BUFFER_BYTES, pre_buffer=False)
+            # In nanoseconds, INT96 timestamps outside the years 1677 to 2262 would wrap around.
+            parquet = pq.ParquetFile(
+                file, buffer_size=_BUFFER_BYTES, pre_buffer=False, coerce_int96_timestamp_unit="us"
+            )
             log = Log(_identity(file))
             stored = resume.log.identity if isinstance(resume, LogOffset) else b""
             if resume and (stored not in (b"", log.identity) or resume > parquet.metadata.num_rows):

@@ -93,9 +93,9 @@ def to_arrow(value: Any) -> pa.Table:
 
     try:
         if form is Form.PANDAS:
-            table = _from_pandas(value)
+            table = _module("pandas_frames").from_pandas(value)
         elif form is Form.POLARS:
-            table = _from_polars(value)
+            table = _module("polars_frames").from_polars(value)
         else:
             table = value if form is Form.TABLE else pa.Table.from_batches([value])
     except (pa.ArrowException, ValueError, TypeError, OverflowError) as error:
@@ -107,13 +107,7 @@ def to_arrow(value: Any) -> pa.Table:
     if len(set(names)) < len(names):
         twice = next(name for name in names if names.count(name) > 1)
         raise CodecError(f"the table has two columns named {twice!r}; rename one")
-    for field in table.schema if form is Form.PANDAS else ():
-        if pa.types.is_dictionary(field.type) and hasattr(field.type.value_type, "storage_type"):
-            raise CodecError(  # Arrow would write a stream that it cannot read.
-                f"column {field.name!r} has categories that Arrow cannot send, such as the "
-                "intervals of pandas.cut; pass labels=, or convert it with astype(str)"
-            )
-    return without_views(table)
+    return _module("column_types").portable(table)
 
 
 def from_arrow(table: pa.Table, form: Form) -> Any:
@@ -121,71 +115,15 @@ def from_arrow(table: pa.Table, form: Form) -> Any:
     if form is Form.TABLE:
         return table
     if form is Form.POLARS:
-        import polars as pl  # noqa: PLC0415 - only if the handler's hint is from Polars
-
-        for field in table.schema:
-            if "decimal256" in str(field.type):  # Polars would panic.
-                raise CodecError(
-                    f"Polars cannot hold column {field.name!r} of type {field.type}; convert it "
-                    "with schema=, or take a pyarrow.Table"
-                )
-        return pl.from_arrow(table, rechunk=False)
+        return _module("polars_frames").to_polars(table)
     if form is Form.PANDAS:
-        return _to_pandas(table)
+        return _module("pandas_frames").to_pandas(table)
     import pyarrow as pa  # noqa: PLC0415 - an optional dependency
 
     return pa.record_batch([one.combine_chunks() for one in table.columns], schema=table.schema)
 
 
-def without_views(table: pa.Table) -> pa.Table:
-    """Replace string and binary views, which few kernels support and which cannot be sliced."""
-    import pyarrow as pa  # noqa: PLC0415 - an optional dependency
-
-    plain = {pa.string_view().id: pa.large_string(), pa.binary_view().id: pa.large_binary()}
-    for place, field in enumerate(table.schema):
-        if (kind := plain.get(field.type.id)) is not None:
-            table = table.set_column(place, field.with_type(kind), table[place].cast(kind))
-    return table
-
-
-def _from_polars(frame: Any) -> pa.Table:
-    for name, kind in frame.schema.items():
-        if kind.is_object():  # Polars would export the objects' addresses.
-            raise TypeError(f"column {name!r} holds Python objects")
-        if "Int128" in str(kind):
-            raise TypeError(f"column {name!r} is {kind}, which Arrow lacks; cast it to Decimal")
-    return frame.to_arrow()
-
-
-def _from_pandas(frame: Any) -> pa.Table:
-    import pyarrow as pa  # noqa: PLC0415 - an optional dependency
-
-    if named := [name for name in frame.index.names if name is not None and name not in frame]:
-        frame = frame.reset_index(level=named)
-    return pa.Table.from_pandas(frame, preserve_index=False, nthreads=1).replace_schema_metadata()
-
-
-def _to_pandas(table: pa.Table) -> Any:
-    """Use nullable types for integers and booleans, and Arrow's where NumPy's lose something.
-
-    The types depend only on the schema, never on whether a table happens to contain a null.
-    """
-    import pandas as pd  # noqa: PLC0415 - only if the handler's hint is from pandas
-    import pyarrow as pa  # noqa: PLC0415 - an optional dependency
-
-    def dtype(kind: pa.DataType) -> object:
-        if pa.types.is_integer(kind):
-            sign = "" if pa.types.is_signed_integer(kind) else "U"
-            return pd.api.types.pandas_dtype(f"{sign}Int{kind.bit_width}")
-        if pa.types.is_boolean(kind):
-            return pd.BooleanDtype()
-        is_native = (
-            pa.types.is_floating(kind)
-            or pa.types.is_timestamp(kind)
-            or pa.types.is_duration(kind)
-            or pa.types.is_dictionary(kind)
-            or kind in (pa.string(), pa.large_string())
-        )
-        return None if is_native else pd.ArrowDtype(kind)
-
-    return table.to_pandas(types_mapper=dtype, ignore_metadata=True, use_threads=False)
+@functools.cache
+def _module(name: str) -> Any:
+    """Import a sibling module on first use, because it imports an optional dependency."""
+    return importlib.import_module(f"conveyor_sdk.tables.{name}")

@@ -140,9 +140,13 @@ def _map_keys(keys: list[str], kind: pa.DataType) -> pa.Array:
 
 def _narrowed(doubles: pa.Array, kind: pa.DataType) -> pa.Array:
     array = doubles.cast(kind)
-    if kind == pa.float32() and pc.is_inf(array).true_count > pc.is_inf(doubles).true_count:
+    if kind != doubles.type and _infinities(array.cast(doubles.type)) > _infinities(doubles):
         raise OverflowError("a value is out of range")
     return array
+
+
+def _infinities(doubles: pa.Array) -> int:
+    return int(pc.is_inf(doubles).true_count)
 
 
 def _offsets(groups: Sequence[Any]) -> pa.Array:

@@ -148,7 +148,7 @@ def test_parquet_types_widen_within_a_call_and_are_then_fixed(tmp_path):
 @pytest.mark.parametrize(
     ("values", "reason"),
     [
-        (pd.period_range("2026", periods=1, freq="M"), "cannot be written"),
+        (pa.array([(1, 0, 0)], pa.month_day_nano_interval()), "cannot be written"),
         (pa.array([1], pa.time64("ns")), "has nanoseconds"),
         (pa.array([None, 1_800_000_000_000], pa.timestamp("s")), "outside the years"),
         (pa.array([-719_163], pa.date32()), "outside the years"),

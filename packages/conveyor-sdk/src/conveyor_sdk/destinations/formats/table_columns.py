@@ -64,8 +64,7 @@ def plain(array: pa.Array, path: str) -> pa.Array:
         ValueError: No destination has the type, or a time is out of range.
     """
     kind, types = array.type, pa.types
-    is_period = getattr(kind, "extension_name", "") == "pandas.period"  # stored as an ordinal
-    if is_period or types.is_union(kind) or types.is_interval(kind):
+    if types.is_union(kind) or types.is_interval(kind):
         raise ValueError(f"column {path!r} has the type {kind}, which cannot be written. Cast it")
     if isinstance(kind, pa.BaseExtensionType):
         if kind.extension_name == "arrow.uuid":
