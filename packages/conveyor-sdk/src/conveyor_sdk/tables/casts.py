@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from conveyor_sdk.tables.json_texts import flat, is_bytes, is_list, is_text
+from conveyor_sdk.tables.nested_types import inner_types, retyped
 
 _DECIMAL_DIGITS_MAX = 76
 _UTC = ("UTC", "Etc/UTC", "+00:00")
@@ -21,14 +23,13 @@ def checked_cast(values: pa.Array | pa.ChunkedArray, kind: pa.DataType) -> Any:
         ArrowInvalid: A value does not fit.
         ArrowNotImplementedError: The types are not convertible.
     """
-    old = values.type
-    if pa.types.is_decimal(kind) and (is_text(old) or pa.types.is_integer(old)):
-        # Arrow wraps around, without an error, if text has more digits than the type's width.
-        if is_text(old) and (pc.max(pc.binary_length(values)).as_py() or 0) > _DECIMAL_DIGITS_MAX:
-            raise pa.ArrowInvalid("it has too many digits")
-        # It also rejects all integers if the largest of their type would not fit.
-        values = values.cast(pa.decimal256(_DECIMAL_DIGITS_MAX, kind.scale))
-    cast = values.cast(kind)
+    try:
+        cast = _cast(values, kind)
+    except pa.ArrowInvalid:
+        if not pa.types.is_nested(values.type):
+            raise
+        # Arrow also casts the items that a slice has left out, and may have failed on them.
+        cast = _cast(values.take(np.arange(len(values))), kind)
     for before, after in leaves(values, cast):
         _check_parsed(before, after)
         if after.type in (pa.float16(), pa.float32()) and _infinite(after) > _infinite(before):
@@ -36,6 +37,11 @@ def checked_cast(values: pa.Array | pa.ChunkedArray, kind: pa.DataType) -> Any:
         if _shifts_clock(before.type, after.type) and before.null_count < len(before):
             raise pa.ArrowInvalid("only the time zone UTC can be added or removed")
     return cast
+
+
+def _cast(values: Any, kind: pa.DataType) -> Any:
+    has_decimals = any(map(pa.types.is_decimal, inner_types(kind)))
+    return (_with_wide_decimals(values, kind) if has_decimals else values).cast(kind)
 
 
 def _check_parsed(values: Any, cast: Any) -> None:
@@ -54,6 +60,26 @@ def _check_parsed(values: Any, cast: Any) -> None:
 
 def _any_matches(texts: Any, pattern: str) -> bool:
     return bool(pc.any(pc.match_substring_regex(texts.cast(pa.large_binary()), pattern)).as_py())
+
+
+def _with_wide_decimals(values: Any, kind: pa.DataType) -> Any:
+    """Convert to the widest decimals first, from which Arrow checks the range correctly.
+
+    Arrow wraps around, without an error, if text has more digits than the type's width. It also
+    rejects all integers if the largest of their type would not fit.
+    """
+    if pa.types.is_decimal(values.type) or pa.types.is_floating(values.type):
+        return values
+
+    def wide(one: pa.DataType) -> pa.DataType:
+        return pa.decimal256(_DECIMAL_DIGITS_MAX, one.scale) if pa.types.is_decimal(one) else one
+
+    cast = values.cast(retyped(kind, wide))
+    for before, after in leaves(values, cast):
+        is_parsed = is_text(before.type) and pa.types.is_decimal(after.type)
+        if is_parsed and (pc.max(pc.binary_length(before)).as_py() or 0) > _DECIMAL_DIGITS_MAX:
+            raise pa.ArrowInvalid("it has too many digits")
+    return cast
 
 
 def lossless_cast(values: pa.Array | pa.ChunkedArray, kind: pa.DataType) -> Any:
@@ -87,8 +113,19 @@ def leaves(values: Any, cast: Any) -> Iterator[tuple[Any, Any]]:
         for field, after in zip(cast.type, flat(cast).flatten(), strict=True):
             if (place := values.type.get_field_index(field.name)) >= 0:
                 yield from leaves(fields[place], after)
+    elif pa.types.is_map(values.type) and pa.types.is_map(cast.type):
+        for before, after in zip(_entries(values), _entries(cast), strict=True):
+            yield from leaves(before, after)
+    elif pa.types.is_dictionary(values.type) or pa.types.is_dictionary(cast.type):
+        yield from leaves(flat(values), flat(cast))
     else:
         yield values, cast
+
+
+def _entries(maps: Any) -> list[pa.Array]:
+    """Return the keys and the items of maps."""
+    entry = pa.struct([maps.type.key_field, maps.type.item_field])
+    return list(flat(maps).cast(pa.list_(entry)).flatten().flatten())
 
 
 def _infinite(values: Any) -> int:
