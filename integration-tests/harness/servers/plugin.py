@@ -20,7 +20,7 @@ SERVER_NAMES = ("postgresql", "minio", "kafka", "s3", "bucket")
 @pytest.fixture(scope="session")
 def postgresql() -> Iterator[str]:
     """The superuser's URI of a shared server. A test creates its own database there."""
-    from harness.servers.postgresql import postgresql as run
+    from harness.servers.postgresql import shared_postgresql as run
 
     with run() as uri:
         yield uri

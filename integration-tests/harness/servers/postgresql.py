@@ -77,6 +77,19 @@ def postgresql_server(**settings: object) -> Iterator[PostgresServer]:
 
 
 @contextmanager
+def shared_postgresql() -> Iterator[str]:
+    """Run a server that avoids the disk; yield the URI of its superuser.
+
+    Each test's database has 300 files, and syncing and deleting them takes longer than most tests.
+    """
+    with (
+        server_directory("postgresql", in_memory=True) as directory,
+        PostgresServer(directory, fsync="off", max_wal_size="128MB") as server,
+    ):
+        yield server.uri
+
+
+@contextmanager
 def postgresql() -> Iterator[str]:
     """Run a server; yield the URI of its superuser."""
     with postgresql_server() as server:
@@ -88,3 +101,9 @@ def make_database(server: str, name: str) -> str:
     with closing(psycopg.connect(server, autocommit=True)) as connection:
         connection.execute(f'CREATE DATABASE "{name}"'.encode())
     return urlsplit(server)._replace(path=f"/{name}").geturl()
+
+
+def drop_database(server: str, name: str) -> None:
+    """Drop a database, even if clients are still connected."""
+    with closing(psycopg.connect(server, autocommit=True)) as connection:
+        connection.execute(f'DROP DATABASE "{name}" WITH (FORCE)'.encode())

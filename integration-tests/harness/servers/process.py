@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pwd
+import shutil
 import signal
 import socket
 import subprocess
@@ -16,6 +17,8 @@ from typing import Any, Self
 
 START_TIMEOUT_S = 90.0
 STOP_TIMEOUT_S = 30.0
+MEMORY = "/dev/shm"
+MEMORY_MIN = 6 << 30
 
 
 def unprivileged() -> dict[str, Any]:
@@ -27,11 +30,16 @@ def unprivileged() -> dict[str, Any]:
 
 
 @contextmanager
-def server_directory(name: str) -> Iterator[Path]:
-    """Yield a temporary directory that an unprivileged server can write, unlike pytest's."""
+def server_directory(name: str, *, in_memory: bool = False) -> Iterator[Path]:
+    """Yield a temporary directory that an unprivileged server can write, unlike pytest's.
+
+    With `in_memory`, it is in a memory file system if the machine has a large one.
+    """
     account = unprivileged()
     # nox points TMPDIR into the checkout, which another user may be unable to reach.
     parent = "/tmp" if account else None
+    if in_memory and os.access(MEMORY, os.W_OK) and shutil.disk_usage(MEMORY).free > MEMORY_MIN:
+        parent = MEMORY
     with tempfile.TemporaryDirectory("", f"{name}-", parent, ignore_cleanup_errors=True) as made:
         if account:
             os.chown(made, account["user"], account["group"])

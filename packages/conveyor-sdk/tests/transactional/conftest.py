@@ -10,7 +10,7 @@ from typing import Any
 import psycopg
 import pytest
 from harness.servers.minio import CREDENTIALS, REGION, MinioServer
-from harness.servers.postgresql import make_database
+from harness.servers.postgresql import drop_database, make_database
 
 from conveyor_sdk.carrier import Origin, encode_call, lineage
 from conveyor_sdk.carrier.requests import record_field, request_parts
@@ -64,6 +64,7 @@ def _target(request: pytest.FixtureRequest, tmp_path: Path) -> Target:
     server = request.getfixturevalue("postgresql")
     name = f"t{abs(hash(request.node.nodeid))}"
     uri = make_database(server, name)
+    request.addfinalizer(lambda: drop_database(server, name))
     return Target("postgresql", PostgresDatabase(uri), lambda: psycopg.connect(uri))
 
 
