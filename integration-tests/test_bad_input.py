@@ -17,6 +17,7 @@ from conveyor_sidecar.dead_letters import DeadLetter, read_dead_letters
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 COUNT = 40
+FEW = 6
 EVERYTHING = [*range(COUNT)]
 QUICK = "retry: {attempts: 2, backoff: 10ms, max: 20ms}"
 
@@ -75,8 +76,9 @@ CASES = [
     Case(
         "never",
         [],
-        dead=COUNT,
+        dead=FEW,
         reason=("no response to a record within 0.3 s",),
+        source="few",
         transform="silent",
         timeout="300ms",
     ),
@@ -160,7 +162,7 @@ async def world(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[World
         for name in ("garbage", "hollow"):
             cluster.add_service(name, app("foreign_service", name))
         cluster.start()
-        await deployment.wait_for_services(10)
+        await deployment.wait_for_services(11)
         foreign = (FOREIGN.format(name=name, title=name.title()) for name in ("garbage", "hollow"))
         await deployment.apply("".join([*foreign, *(case.manifest for case in [*CASES, HOLLOW])]))
         yield World(deployment, directory)

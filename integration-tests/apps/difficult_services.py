@@ -8,6 +8,7 @@ from pathlib import Path
 from conveyor_sdk import Context, Partial, Reject, run, sink, source, transform
 
 COUNT = 40
+FEW = 6
 OUTPUT = Path(os.environ["OUTPUT_DIRECTORY"])
 opened: list[int] = []
 
@@ -15,6 +16,13 @@ opened: list[int] = []
 @source(bounded=True)
 async def numbers(resume: int | None) -> AsyncGenerator[tuple[int, int], None]:
     for number in range(resume or 0, COUNT):
+        yield number, number + 1
+
+
+@source(bounded=True)
+async def few(resume: int | None) -> AsyncGenerator[tuple[int, int], None]:
+    """Emit few records, for a stage in which each one takes several timeouts."""
+    for number in range(resume or 0, FEW):
         yield number, number + 1
 
 
