@@ -1,13 +1,14 @@
 """Settings for all tests: no Hypothesis deadlines, no proxy for loopback, and virtual time."""
 
 import asyncio
+import gc
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 
 import pytest
 from hypothesis import settings
 
-pytest_plugins = ["harness.servers.plugin"]
+pytest_plugins = ["harness.scheduling", "harness.servers.plugin"]
 
 # AWS clients that find no credentials must not ask an instance metadata service.
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
@@ -15,6 +16,17 @@ os.environ["no_grpc_proxy"] = "localhost,127.0.0.1"  # noqa: SIM112 - gRPC reads
 settings.register_profile("patient", deadline=None)
 settings.register_profile("quick", deadline=None, max_examples=15)
 settings.load_profile("patient")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Keep the garbage collector off the imported modules and the tests, which all stay alive."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def pytest_asyncio_loop_factories(

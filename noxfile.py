@@ -341,13 +341,17 @@ def tests(session: nox.Session) -> None:
         fetch_servers(session)
         run_unit(session, *QUICK, *(f"--ignore={path}" for path in SIMULATIONS))
     # Single-core work overlaps with the simulations, which have no real timeouts to miss.
-    with beside(session, run_static, run_compat, run_kubernetes, run_docs, install_browser):
+    with beside(session, run_static, run_compat):
         with part(session, "simulation"):
             workers = ("-n", str(os.cpu_count() or 1), "--dist", "loadfile")
             run_tests(session, *workers, *QUICK, *SIMULATIONS)
             run_simulations(session, SUITES.values(), "--seeds", "15")
         with part(session, "crash images"):
             run_crash(session)
+        # These run in the foreground so that both threads finish at about the same time.
+        run_kubernetes(session)
+        run_docs(session)
+        install_browser(session)
     with part(session, "integration"):
         apart = [f"--ignore={path}" for path in (*RELEASED, DASHBOARD)]
         run_integration(session, "-m", "not long", *apart)
