@@ -337,7 +337,9 @@ class ServiceDescribed:
         """Return a fresh description if it arrives in time, or else the previous one, if any."""
         asking = self._asking = self._asking or asyncio.create_task(self._describe())
         await asyncio.wait([asking], timeout=DESCRIBED_IN_S)
-        problem = "its partitions could not be listed in time"
+        problem = "its description was not ready in time"
+        if isinstance(self._service, Source):
+            problem = "its partitions could not be listed in time"
         if asking.done():
             self._asking = None
             try:

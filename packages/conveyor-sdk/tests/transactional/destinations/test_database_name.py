@@ -117,3 +117,13 @@ def test_records_for_another_database_wait(declare: Any, target: Any, call_of: A
     assert not target.totals
     assert not failures(own)
     assert target.totals == {"0": 1}
+
+
+def test_a_slow_sink_is_not_said_to_list_partitions(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    service = sink(name="out")(lambda word: None)
+    monkeypatch.setattr("conveyor_sdk._runtime.servicers.DESCRIBED_IN_S", 0)
+    monkeypatch.setattr(service, "describe", asyncio.Event().wait)
+    assert asyncio.run(ServiceDescribed(service).description()) is None
+    assert "sink out is not offered yet: its description was not ready in time" in caplog.text
