@@ -121,7 +121,11 @@ def _fitting(column: pa.ChunkedArray, field: pa.Field, faults: dict[int, str]) -
             f"{field.type}. Declare another type in schema="
         ) from error
     for row, why in failed.items():
-        faults.setdefault(row, f"column {field.name!r} is not a valid {field.type}: {why:.300}")
+        faults.setdefault(
+            row,
+            f"column {field.name!r} is not a valid {field.type}: {why:.300}. Correct the value, or "
+            "declare another type with schema=",
+        )
     return pa.chunked_array([chunk for part in parts for chunk in part.chunks], field.type)
 
 

@@ -84,6 +84,7 @@ class Report:
         cause = meant(error)
         if isinstance(cause, Outcome) and not isinstance(cause, TableRejected):
             return reason
+        reason = reason.rstrip()  # Polars ends its messages with a line break.
         usual = None if batch is None else self._usual.get(batch.type)
         change = "" if batch is None or usual is None else change_between(usual, batch.table.schema)
         if change and not isinstance(cause, CodecError):

@@ -1,0 +1,20 @@
+"""Names the extra to install when the import of a table reader or operator fails."""
+
+from collections.abc import Callable
+
+from conveyor_sdk.tables.frames import MISSING_EXTRA
+
+
+def naming_extra(load: Callable[[str], object]) -> Callable[[str], object]:
+    """Wrap the `__getattr__` of a package that imports its modules on first use."""
+
+    def attribute(name: str) -> object:
+        try:
+            return load(name)
+        except ModuleNotFoundError as error:
+            if error.name not in ("pyarrow", "numpy"):
+                raise
+            message = f"cannot import {name}: {MISSING_EXTRA}"
+            raise ModuleNotFoundError(message, name=error.name) from None
+
+    return attribute

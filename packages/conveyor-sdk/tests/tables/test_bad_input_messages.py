@@ -1,0 +1,69 @@
+"""Mistakes that a new user of tables makes, and the messages that they produce."""
+
+import subprocess
+import sys
+from collections.abc import AsyncIterator
+from datetime import UTC, datetime
+from pathlib import Path
+
+import polars as pl
+import pyarrow as pa
+
+from conveyor_sdk import source, transform
+from conveyor_sdk.readers import csv_tables
+from conveyor_sdk.testing import run_pipeline
+
+ROWS = pa.table({"at": [datetime(2024, 7, 1, tzinfo=UTC)] * 2, "n": [1, 2]})
+
+IMPORTS = """
+import importlib, sys
+
+class Absent:
+    def find_spec(self, name, path, target=None):
+        if name in ("pyarrow", "numpy"):
+            raise ModuleNotFoundError(f"No module named {name!r}", name=name)
+
+sys.meta_path.insert(0, Absent())
+from conveyor_sdk.readers import csv_rows
+for path in sys.argv[1:]:
+    package, name = path.split(".")
+    try:
+        getattr(importlib.import_module(f"conveyor_sdk.{package}"), name)
+    except ImportError as error:
+        print(error)
+"""
+
+
+@source(bounded=True, stable_offsets=True, event_time="at")
+async def rows(resume: int | None) -> AsyncIterator[tuple[pa.Table, int]]:
+    if not resume:
+        yield ROWS, 0
+
+
+def test_an_import_names_the_missing_extra() -> None:
+    paths = ["tables.aggregate", "tables.count"]
+    paths += [f"readers.{kind}_tables" for kind in ("csv", "jsonl", "parquet")]
+    command = [sys.executable, "-c", IMPORTS, *paths]
+    printed = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    for path, line in zip(paths, printed.splitlines(), strict=True):
+        assert line.startswith(f"cannot import {path.partition('.')[2]}: ")
+        assert line.endswith("install the extra conveyor-sdk[tables]")
+
+
+def test_the_remedy_follows_a_message_that_ends_with_a_line_break() -> None:
+    @transform
+    def failing(frame: pl.DataFrame) -> None:
+        raise ValueError("no such column\n")
+
+    [letter] = run_pipeline(rows, failing).dead_letters
+    assert "no such column. Every row" in letter.reason
+
+
+def test_a_cell_of_another_type_has_a_remedy(tmp_path: Path) -> None:
+    path = tmp_path / "sales.csv"
+    path.write_text("id,qty\n1,2\n2,n/a\n")
+    [(table, offsets)] = csv_tables(path, None, schema=pa.schema({"qty": pa.int64()}))
+    [bad] = offsets.bad_rows
+    assert table["qty"].to_pylist() == [2]
+    assert "column 'qty'" in bad.reason
+    assert bad.reason.endswith("Correct the value, or declare another type with schema=")
