@@ -2,12 +2,13 @@
 
 import subprocess
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from datetime import UTC, datetime
 from pathlib import Path
 
 import polars as pl
 import pyarrow as pa
+import pytest
 
 from conveyor_sdk import source, transform
 from conveyor_sdk.readers import csv_tables
@@ -67,3 +68,17 @@ def test_a_cell_of_another_type_has_a_remedy(tmp_path: Path) -> None:
     assert table["qty"].to_pylist() == [2]
     assert "column 'qty'" in bad.reason
     assert bad.reason.endswith("Correct the value, or declare another type with schema=")
+
+
+@pytest.mark.parametrize(
+    "emptied", [lambda table: table.select([]), lambda table: table.to_pandas()[[]]]
+)
+def test_rows_without_columns_are_not_filtered(emptied: Callable[[pa.Table], object]) -> None:
+    @transform
+    def project(table: pa.Table) -> object:
+        return emptied(table)
+
+    run = run_pipeline(rows, project)
+    [letter] = run.dead_letters
+    assert letter.reason.startswith("stage project: the table has rows but no columns")
+    assert run.filtered == 0

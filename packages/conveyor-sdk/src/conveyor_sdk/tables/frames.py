@@ -78,8 +78,8 @@ def to_arrow(value: Any) -> pa.Table:
     The named levels of a pandas index become columns, and an unnamed index is dropped.
 
     Raises:
-        CodecError: The value is not a table, Arrow cannot hold one of its columns, or two columns
-            have the same name.
+        CodecError: The value is not a table, Arrow cannot hold one of its columns, two columns
+            have the same name, or it has rows but no columns.
     """
     form = form_for(type(value))
     if form is None:
@@ -104,6 +104,8 @@ def to_arrow(value: Any) -> pa.Table:
             f"cannot convert the frame to Arrow: {why}. Give each column one name and one type"
         ) from error
     names = table.column_names
+    if len(value) and not names:  # Most Arrow operations would silently drop these rows.
+        raise CodecError("the table has rows but no columns; select at least one column")
     if len(set(names)) < len(names):
         twice = next(name for name in names if names.count(name) > 1)
         raise CodecError(f"the table has two columns named {twice!r}; rename one")

@@ -92,8 +92,6 @@ class TableCuts:
                 "a table takes one offset per row"
             )
         self.last = max(ends, default=after)
-        if len(table) and not table.num_columns:
-            raise CodecError("the table has rows but no columns; select at least one column")
         if len(table) and self._columns.key:
             column_of(table.slice(0, 0), self._columns.key, "key")
         start = 0

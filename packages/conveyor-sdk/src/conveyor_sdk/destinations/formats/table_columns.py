@@ -40,10 +40,7 @@ def checked_table(value: object) -> pa.Table:
             f"db.write() takes an Arrow, Polars or pandas table, not {kind_name(value)}. Insert a"
             " single row with db.execute()"
         )
-    table = to_arrow(value)
-    if table.num_rows and not table.num_columns:
-        raise ValueError("the table has no columns. Select at least one")
-    return table
+    return to_arrow(value)
 
 
 def columns_of(value: object) -> dict[str, pa.Array]:
