@@ -195,8 +195,7 @@ class Faults:
         if self._router.up and not self._ledger.scenario.pushed:
             partition = self._world.chance.choice(self._ledger.partitions)
             index = self._world.chance.randint(0, self._ledger.committed[partition])
-            self._ledger.sought(partition, index)
-            self._router.seek(partition, index)
+            self._ledger.sought(partition, index, self._router.seek(partition, index))
             self.publish()
 
     def _zombie(self) -> None:

@@ -7,8 +7,12 @@ name, observes every write, dead letter and commit, and raises `Broken` at the f
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Container
 from itertools import accumulate, pairwise
 
+from conveyor_sdk.carrier.frame import Frame
+from conveyor_sidecar.core.effects import CallService, StoreDeadLetter
+from conveyor_sidecar.core.events import Failure
 from conveyor_sidecar.core.table import Order, Slow
 from sidecar_harness.records import (
     End,
@@ -111,8 +115,8 @@ class Ledger:
         self._deaths += 1
         self.fault()
 
-    def sought(self, partition: str, index: int) -> None:
-        """Record that an operator rewound a partition to this record."""
+    def sought(self, partition: str, index: int, term: int = 0) -> None:
+        """Record that an operator rewound a partition to this record, which began a term."""
         self.fault()
         self._windows[partition].append((index, self.read[partition]))
         self._readings[partition] += 1
@@ -127,8 +131,15 @@ class Ledger:
         """A source sent records up to `end`."""
         self.read[partition] = max(self.read[partition], end)
 
-    def delivered(self, name: str) -> None:
-        """Check a record that has reached a service or the dead-letter store; see `TableLedger`."""
+    def delivered(self, frame: Frame) -> None:
+        """Check records that have reached a service or the dead-letter store; see `TableLedger`."""
+
+    def row_failures(self, call: CallService, failed: Container[int]) -> list[Failure]:
+        """Return the failures of single rows, in the tables that have not `failed` already."""
+        return []
+
+    def buried_rows(self, letter: StoreDeadLetter) -> None:
+        """The dead letter of a table's rows was stored."""
 
     def wrote(self, stage: str, name: str, lineage: bytes, redriven: bool = False) -> None:
         """A sink wrote a record."""
@@ -158,7 +169,6 @@ class Ledger:
 
     def buried(self, stage: str, name: str, is_poison: bool = False) -> None:
         """A dead letter was stored."""
-        self.delivered(name)
         self.dead[stage, name] += 1
         minded = is_large(name) or fate(self.scenario.stages[stage], name) is not Fate.FINE
         slow = Slow.DEAD_LETTER in self.scenario.slow.values()

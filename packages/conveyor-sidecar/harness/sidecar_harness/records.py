@@ -13,6 +13,10 @@ from itertools import accumulate, pairwise
 from zlib import crc32
 
 from conveyor_sdk.carrier.frame import Frame, read_u32, write_u32
+from conveyor_sdk.carrier.requests import record_field
+from conveyor_sdk.wire import closed_pb2, record_pb2, tables_pb2
+
+_FIELD_TAG = record_field(b"")[:1]
 
 DISORDER_MS = 250
 """The maximum out-of-orderness of a record that is not late."""
@@ -63,11 +67,36 @@ def encode(names: list[str]) -> tuple[bytes, bytes]:
     return b"".join(parts), write_u32([len(part) for part in parts])
 
 
+def encode_tables(names: list[str], rows: list[int]) -> tuple[bytes, bytes]:
+    """Like `encode`, but as real messages, because a sidecar edits their `skipped_rows`."""
+    records = [
+        record_pb2.Record(payload=name.encode(), table=tables_pb2.TableInfo(rows=count))
+        for name, count in zip(names, rows, strict=True)
+    ]
+    parts = [record_field(record.SerializeToString()) for record in records]
+    return b"".join(parts), write_u32([len(part) for part in parts])
+
+
+def tables_of(frame: Frame) -> dict[int, record_pb2.Record]:
+    """The tables of a frame, by index."""
+    parts = enumerate(_parts(frame.body, frame.lengths_column))
+    return {place: _record(part) for place, part in parts if part.startswith(_FIELD_TAG)}
+
+
 def decode(body: bytes, lengths: bytes) -> list[str]:
     """The names of records."""
-    ends = list(accumulate(read_u32(lengths), initial=0))
-    spans = pairwise(ends)
-    return [body[start:end].rstrip(b"\0").decode() for start, end in spans]
+    return [
+        (_record(part).payload if part.startswith(_FIELD_TAG) else part.rstrip(b"\0")).decode()
+        for part in _parts(body, lengths)
+    ]
+
+
+def _parts(body: bytes, lengths: bytes) -> list[bytes]:
+    return [body[start:end] for start, end in pairwise(accumulate(read_u32(lengths), initial=0))]
+
+
+def _record(part: bytes) -> record_pb2.Record:
+    return closed_pb2.RecordRun.FromString(part).records[0]
 
 
 def names_of(frame: Frame) -> list[str]:

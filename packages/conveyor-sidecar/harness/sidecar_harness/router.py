@@ -203,8 +203,8 @@ class Router:
         self._world.say(f"router leaves {partition} where it is")
         return True
 
-    def seek(self, partition: str, index: int) -> None:
-        """Make a partition's owner resume at a record under the next term."""
+    def seek(self, partition: str, index: int) -> int:
+        """Make a partition's owner resume at a record under the next term, and return that."""
         stable, term = self._scenario.stable_offsets, self._next_term()
         position = position_of(index, stable)
         ordinal = int.from_bytes(position, "big") if stable else self._positions[partition].ordinal
@@ -212,6 +212,7 @@ class Router:
         self.revoked.pop(partition, None)
         self.revision += 1
         self._world.say(f"{partition} is read from {index} again")
+        return term
 
     def scale_readers(self, sidecar: str) -> None:
         """Add a reader with a partition, or remove one that has released all of its own."""

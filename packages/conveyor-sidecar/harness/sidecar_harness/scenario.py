@@ -245,7 +245,7 @@ def _tables(plan: Scenario) -> Scenario:
     chance = Random(-9_000_000 - plan.seed)
     if chance.random() >= 1 / 6:
         return plan
-    faults = plan.faults - {SEEK}
+    faults = plan.faults
     if not plan.faults <= CALM | {BROKEN}:  # Replays are what tests the cut plan.
         faults |= {chance.choice(("crash", "reassign", "router-outage"))}
     return replace(

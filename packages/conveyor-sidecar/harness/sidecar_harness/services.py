@@ -261,9 +261,7 @@ class ServiceHost:
             kind = CallFailureKind.UNREACHABLE
             report(CallFailed(effect.call_id, kind, "nobody listens"))
             return
-        if self._scenario.tables:
-            for name in names_of(effect.frame):
-                self._ledger.delivered(name)
+        self._ledger.delivered(effect.frame)
         if self.flaky_now and effect.instance.stage == self._scenario.stuck:
             report(CallFailed(effect.call_id, CallFailureKind.BUSY, "its destination is down"))
             return
@@ -330,6 +328,7 @@ class ServiceHost:
         elif self.flaky_now and self._scenario.calm:  # Frames are then acknowledged in parts.
             busy = [place for place in range(len(names)) if self._world.odds(0.3)]
             failures += [Failure(place, FailureKind.BUSY, "later", "", 50) for place in busy]
+        failures += self._ledger.row_failures(call, {failure.index for failure in failures})
         if stage.kind == "sink":
             failures += _held_back(call.frame, failures)
         failed = {failure.index for failure in failures}

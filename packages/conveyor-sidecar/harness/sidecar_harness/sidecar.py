@@ -318,6 +318,11 @@ class SimSidecar:
                 return
             if report is not self.report:
                 return
+            if any(failure.row is not None for failure in effect.failures):
+                self._ledger.buried_rows(effect)
+                report(DeadLetterStored(effect.letter_id))
+                return
+            self._ledger.delivered(effect.frame)
             names = names_of(effect.frame)
             if effect.tombstone is not None:
                 names = [effect.tombstone.sha256.decode()]

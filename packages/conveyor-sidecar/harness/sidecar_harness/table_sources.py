@@ -7,19 +7,23 @@ aggregates: no output of one table equals an output of another.
 
 from __future__ import annotations
 
-from conveyor_sdk.carrier.frame import write_u32, write_u64
-from conveyor_sidecar.core.effects import OpenPartition, OpenSource
-from conveyor_sidecar.core.events import SourceBatchRead
+from collections.abc import Container
+
+from conveyor_sdk.carrier.frame import Frame, write_u32, write_u64
+from conveyor_sidecar.core.effects import CallService, OpenPartition, OpenSource, StoreDeadLetter
+from conveyor_sidecar.core.events import Failure, SourceBatchRead
 from conveyor_sidecar.core.table import CutPlan, TableOutput
+from sidecar_harness.bad_rows import BadRows
 from sidecar_harness.ledger import Broken, Ledger
 from sidecar_harness.records import (
     End,
     checksum,
-    encode,
+    encode_tables,
     event_time_us,
     expected_ends,
     is_large,
     key_of,
+    names_of,
     source_name,
     source_place,
 )
@@ -78,7 +82,8 @@ class TableStream(SourceStream):
             super()._emit(partition, first, end)
             return
         names = self._names(partition, first, end)
-        body, lengths = encode(names)
+        rows = [len(rows_of(name)) for name in names]
+        body, lengths = encode_tables(names, rows)
         self._sent_records += len(names)
         self._sent_bytes += len(body)
         self._ledger.emitted(partition, end)
@@ -93,7 +98,7 @@ class TableStream(SourceStream):
                 offsets=write_u64([3 * row for row in range(end - len(names), end)]),
                 key_hashes=write_u64([key_of(name) for name in names]),
                 event_time_us=event_time_us(last),
-                rows=write_u32([len(rows_of(name)) for name in names]),
+                rows=write_u32(rows),
                 first_offset=3 * first,
             )
         )
@@ -113,24 +118,58 @@ class TableStream(SourceStream):
 class TableLedger(Ledger):
     """The ledger of a world whose source sends tables.
 
-    It adds one invariant: each row is delivered in exactly one table. The other invariants then
-    apply to that table, so it has one record ID, is written once and is not lost.
+    It adds one invariant: between two seeks, each row is delivered in exactly one table. The other
+    invariants then apply to that table, so it has one record ID, is written once and is not lost.
     """
 
     def __init__(self, scenario: Scenario) -> None:
         super().__init__(scenario)
-        self._tables: dict[tuple[str, int], str] = {}
+        self.bad_rows = BadRows()
+        self._tables: dict[tuple[str, int, int], str] = {}  # By partition, term and row.
+        self._seeks = {partition: [(0, 0)] for partition in self.partitions}  # Term and index.
 
-    def delivered(self, name: str) -> None:
-        """Check a record that has reached a service or the dead-letter store."""
-        table, (partition, _) = name.split(">", maxsplit=1)[0], source_place(name)
-        for row in rows_of(table):
-            known = self._tables.setdefault((partition, row), table)
-            if known != table:
-                raise Broken(f"row {partition}/{row} is in two tables: {known} and {table}")
+    def sought(self, partition: str, index: int, term: int = 0) -> None:
+        """Record a seek, after which the rows may be cut elsewhere."""
+        super().sought(partition, index, term)
+        self._seeks[partition].append((term, index))
+
+    def delivered(self, frame: Frame) -> None:
+        """Check records that have reached a service or the dead-letter store."""
+        for place, name in enumerate(names_of(frame)):
+            table, (partition, _) = name.split(">", maxsplit=1)[0], source_place(name)
+            term = frame.origins[frame.origin_indexes[place]].term
+            for row in rows_of(table):
+                known = self._tables.setdefault((partition, term, row), table)
+                if known != table:
+                    raise Broken(f"row {partition}/{row} is in two tables: {known} and {table}")
+
+    def row_failures(self, call: CallService, failed: Container[int]) -> list[Failure]:
+        """See `BadRows.failures`."""
+        return self.bad_rows.failures(call, failed)
+
+    def buried_rows(self, letter: StoreDeadLetter) -> None:
+        """See `BadRows.buried`."""
+        self.bad_rows.buried(letter)
 
     def _ways(self, partition: str, index: int, places: set[End]) -> list[list[End]]:
-        name = self._tables.get((partition, index))
+        """Return the ways of the table in which a row was last read; add the places of all."""
+        ways: list[list[End]] = []
+        for term, first in self._seeks[partition]:
+            if first <= index:
+                ways = self._ways_in(partition, term, index, places)
+        return ways
+
+    def _ways_in(self, partition: str, term: int, index: int, places: set[End]) -> list[list[End]]:
+        name: str | None = source_name(partition, index)
+        if name and not is_large(name):
+            name = self._tables.get((partition, term, index))
         if name is None:  # No way ends here.
             return [[("reader", f"row {partition}/{index}")]]
         return expected_ends(self.scenario.stages, "reader", name, places)
+
+    def _check_ended(self, partition: str, index: int, law: str, ever: bool = False) -> None:
+        seeks = self._seeks[partition]
+        if ever and len(seeks) > 1:
+            return  # The row may have ended in an earlier table, which `_ways` does not follow.
+        # A row below the last seek is not read again, although the rest of its table is.
+        super()._check_ended(partition, index, law, ever or index < seeks[-1][1])

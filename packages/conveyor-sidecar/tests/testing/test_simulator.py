@@ -31,7 +31,8 @@ def test_whole_tables_and_key_buckets_occur_in_the_first_seeds() -> None:
     """The first hundred seeds have sources of tables, with and without keyed edges."""
     worlds = [world for world in map(scenario, range(100)) if world.tables]
     assert {Order.KEY in world.orders.values() for world in worlds} == {False, True}
-    assert {"crash", "zombie", "router-outage"} <= {kind for one in worlds for kind in one.faults}
+    kinds = {kind for one in worlds for kind in one.faults}
+    assert {"crash", "zombie", "router-outage", SEEK} <= kinds
 
 
 def test_every_kind_of_edge_occurs_in_the_first_seeds() -> None:
