@@ -9,6 +9,18 @@ from conveyor_sdk.carrier.lineage import LINEAGE_BYTES, Origin
 from conveyor_sdk.wire import progress_pb2
 
 
+class MarkedCuts(NamedTuple):
+    """The committed cuts of a source of tables.
+
+    Attributes:
+        start: The offset from which they are listed.
+        ranges: The first and end offset of each multi-row table, in order.
+    """
+
+    start: int
+    ranges: Sequence[tuple[int, int]] = ()
+
+
 class CommitMark(NamedTuple):
     """How far a source partition is committed.
 
@@ -22,6 +34,7 @@ class CommitMark(NamedTuple):
             here to `first_offset`.
         first_offset: The number of the first replayed record.
         is_last: Whether this is the last mark from the partition's reader.
+        cuts: Only for a source of tables.
     """
 
     origin: Origin
@@ -30,6 +43,7 @@ class CommitMark(NamedTuple):
     replays_from: int | None = None
     first_offset: int = 0
     is_last: bool = False
+    cuts: MarkedCuts | None = None
 
     def to_wire(self) -> progress_pb2.CommitMark:
         """Convert the mark to a protobuf message."""
@@ -40,6 +54,8 @@ class CommitMark(NamedTuple):
             replays_from=self.replays_from,
             first_offset=self.first_offset,
             is_last=self.is_last,
+            cuts_from=self.cuts.start if self.cuts else None,
+            cuts=[bound for pair in self.cuts.ranges for bound in pair] if self.cuts else None,
         )
 
     @classmethod
@@ -59,7 +75,16 @@ class CommitMark(NamedTuple):
             mark.replays_from if mark.HasField("replays_from") else None,
             mark.first_offset,
             mark.is_last,
+            _cuts_of(mark) if mark.HasField("cuts_from") else None,
         )
+
+
+def _cuts_of(mark: progress_pb2.CommitMark) -> MarkedCuts:
+    bounds = mark.cuts[:]
+    ranges = tuple(zip(bounds[::2], bounds[1::2], strict=False))
+    if len(bounds) % 2 or bounds != sorted(bounds) or any(end - at < 2 for at, end in ranges):
+        raise ValueError("the cuts of a commit mark are not in order")
+    return MarkedCuts(mark.cuts_from, ranges)
 
 
 class CallProgress(NamedTuple):

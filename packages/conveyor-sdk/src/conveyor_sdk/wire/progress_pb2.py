@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n conveyor_sdk/wire/progress.proto\x12\x13\x63onveyor.service.v1\"\x94\x01\n\nCommitMark\x12\x0e\n\x06origin\x18\x01 \x01(\x0c\x12\x11\n\tcommitted\x18\x02 \x01(\x04\x12\x10\n\x08\x63omplete\x18\x03 \x03(\x04\x12\x19\n\x0creplays_from\x18\x04 \x01(\x04H\x00\x88\x01\x01\x12\x14\n\x0c\x66irst_offset\x18\x05 \x01(\x04\x12\x0f\n\x07is_last\x18\x06 \x01(\x08\x42\x0f\n\r_replays_from\"\x83\x01\n\x0c\x43\x61llProgress\x12.\n\x05marks\x18\x01 \x03(\x0b\x32\x1f.conveyor.service.v1.CommitMark\x12\x31\n\x07origins\x18\x02 \x03(\x0b\x32 .conveyor.service.v1.OriginPaths\x12\x10\n\x08redriven\x18\x03 \x01(\x0c\",\n\x0bOriginPaths\x12\x0e\n\x06origin\x18\x01 \x01(\x0c\x12\r\n\x05paths\x18\x02 \x03(\x06\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n conveyor_sdk/wire/progress.proto\x12\x13\x63onveyor.service.v1\"\xc8\x01\n\nCommitMark\x12\x0e\n\x06origin\x18\x01 \x01(\x0c\x12\x11\n\tcommitted\x18\x02 \x01(\x04\x12\x10\n\x08\x63omplete\x18\x03 \x03(\x04\x12\x19\n\x0creplays_from\x18\x04 \x01(\x04H\x00\x88\x01\x01\x12\x14\n\x0c\x66irst_offset\x18\x05 \x01(\x04\x12\x0f\n\x07is_last\x18\x06 \x01(\x08\x12\x16\n\tcuts_from\x18\x07 \x01(\x04H\x01\x88\x01\x01\x12\x0c\n\x04\x63uts\x18\x08 \x03(\x04\x42\x0f\n\r_replays_fromB\x0c\n\n_cuts_from\"\x83\x01\n\x0c\x43\x61llProgress\x12.\n\x05marks\x18\x01 \x03(\x0b\x32\x1f.conveyor.service.v1.CommitMark\x12\x31\n\x07origins\x18\x02 \x03(\x0b\x32 .conveyor.service.v1.OriginPaths\x12\x10\n\x08redriven\x18\x03 \x01(\x0c\",\n\x0bOriginPaths\x12\x0e\n\x06origin\x18\x01 \x01(\x0c\x12\r\n\x05paths\x18\x02 \x03(\x06\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,9 +32,9 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'conveyor_sdk.wire.progress_
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_COMMITMARK']._serialized_start=58
-  _globals['_COMMITMARK']._serialized_end=206
-  _globals['_CALLPROGRESS']._serialized_start=209
-  _globals['_CALLPROGRESS']._serialized_end=340
-  _globals['_ORIGINPATHS']._serialized_start=342
-  _globals['_ORIGINPATHS']._serialized_end=386
+  _globals['_COMMITMARK']._serialized_end=258
+  _globals['_CALLPROGRESS']._serialized_start=261
+  _globals['_CALLPROGRESS']._serialized_end=392
+  _globals['_ORIGINPATHS']._serialized_start=394
+  _globals['_ORIGINPATHS']._serialized_end=438
 # @@protoc_insertion_point(module_scope)

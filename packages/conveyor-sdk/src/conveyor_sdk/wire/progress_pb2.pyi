@@ -32,6 +32,8 @@ class CommitMark(_message.Message):
     REPLAYS_FROM_FIELD_NUMBER: _builtins.int
     FIRST_OFFSET_FIELD_NUMBER: _builtins.int
     IS_LAST_FIELD_NUMBER: _builtins.int
+    CUTS_FROM_FIELD_NUMBER: _builtins.int
+    CUTS_FIELD_NUMBER: _builtins.int
     origin: _builtins.bytes
     """A serialized Origin."""
     committed: _builtins.int
@@ -44,12 +46,19 @@ class CommitMark(_message.Message):
     first_offset: _builtins.int
     is_last: _builtins.bool
     """This reader commits nothing further, so no call with records will deliver the mark."""
+    cuts_from: _builtins.int
+    """Only for a source of tables. `cuts` lists its multi-row tables from offset `cuts_from` on:
+    first, end (exclusive), first, end ... A call's mark includes the tables of that call's records,
+    so a service can detect a replay that cuts the rows differently.
+    """
     @_builtins.property
     def complete(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Recent offset ranges below `committed` whose final delivery produced no dead letter at any
         stage: start, end (exclusive), start, end ...
         """
 
+    @_builtins.property
+    def cuts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     def __init__(
         self,
         *,
@@ -59,13 +68,20 @@ class CommitMark(_message.Message):
         replays_from: _builtins.int | None = ...,
         first_offset: _builtins.int = ...,
         is_last: _builtins.bool = ...,
+        cuts_from: _builtins.int | None = ...,
+        cuts: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_replays_from", b"_replays_from", "replays_from", b"replays_from"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_cuts_from", b"_cuts_from", "_replays_from", b"_replays_from", "cuts_from", b"cuts_from", "replays_from", b"replays_from"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_replays_from", b"_replays_from", "committed", b"committed", "complete", b"complete", "first_offset", b"first_offset", "is_last", b"is_last", "origin", b"origin", "replays_from", b"replays_from"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_cuts_from", b"_cuts_from", "_replays_from", b"_replays_from", "committed", b"committed", "complete", b"complete", "cuts", b"cuts", "cuts_from", b"cuts_from", "first_offset", b"first_offset", "is_last", b"is_last", "origin", b"origin", "replays_from", b"replays_from"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__cuts_from: _TypeAlias = _typing.Literal["cuts_from"]  # noqa: Y015
+    _WhichOneofArgType__cuts_from: _TypeAlias = _typing.Literal["_cuts_from", b"_cuts_from"]  # noqa: Y015
     _WhichOneofReturnType__replays_from: _TypeAlias = _typing.Literal["replays_from"]  # noqa: Y015
     _WhichOneofArgType__replays_from: _TypeAlias = _typing.Literal["_replays_from", b"_replays_from"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__cuts_from) -> _WhichOneofReturnType__cuts_from | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__replays_from) -> _WhichOneofReturnType__replays_from | None: ...
 
 Global___CommitMark: _TypeAlias = CommitMark  # noqa: Y015

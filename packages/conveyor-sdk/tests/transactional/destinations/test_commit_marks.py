@@ -13,11 +13,12 @@ from deltalake import DeltaTable
 from conveyor_sdk import Record, Reject, sink, transform
 from conveyor_sdk.carrier import Origin, lineage
 from conveyor_sdk.carrier.lineage import cursor_id
-from conveyor_sdk.carrier.progress import CallProgress, CommitMark
+from conveyor_sdk.carrier.progress import CallProgress, CommitMark, MarkedCuts
 from conveyor_sdk.databases import DeltaDatabase, ObjectDatabase
 from conveyor_sdk.destinations.database import SqlTransaction
 from conveyor_sdk.destinations.deduplication import written_records as deduplication
 from conveyor_sdk.destinations.deduplication.written_records import has_handled
+from conveyor_sdk.destinations.deduplication.written_runs import Run
 from conveyor_sdk.handlers.calls.called_service import run_unwaiting
 from conveyor_sdk.handlers.calls.record_requests import SinkRequest, TransformRequest
 from conveyor_sdk.handlers.sinks import Sink
@@ -72,7 +73,7 @@ def call(service, records, *marks, ended=None):
     kind = SinkRequest if isinstance(service, Sink) else TransformRequest
     data = run_unwaiting(service.answer(kind.parse(request.SerializeToString())))
     response = transform_pb2.TransformResponse.FromString(data)
-    assert not response.failures, f"failed at {[one.index for one in response.failures]}"
+    assert not response.failures, f"failed: {[(o.index, o.reason) for o in response.failures]}"
     return [record.payload.decode() for record in response.records]
 
 
@@ -355,3 +356,35 @@ def test_adopted_outputs_keep_their_routes(target):
         )
     assert [record.payload for record in kept.records] == [b"r0", b"r1", b"r1"]
     assert list(kept.routes) == ["late", "", ""]
+
+
+def cut(*ranges, committed=0):
+    """A mark that lists tables from offset 0 on, or from a committed offset."""
+    return mark(committed)._replace(cuts=MarkedCuts(committed, ranges))
+
+
+def test_a_replay_in_other_tables_is_held_until_a_seek(once):
+    """Offsets below 10 are committed. Rows 10 to 19 were a table, and 20 and 21 single rows."""
+    call(once, live(9), cut((0, 10)))
+    call(once, live(19, 20, 21), cut((10, 20), committed=10))
+    for offset, ranges, differs in [
+        (14, [(0, 15)], 0),  # Across the cursor.
+        (39, [(0, 15), (30, 40)], 0),  # The tables after a conflict wait too.
+        (14, [(0, 10), (10, 15)], 10),
+        (19, [(0, 10), (10, 15), (15, 20)], 10),  # With the ID of the stored table.
+        (10, [(0, 10)], 10),  # A single row of that table.
+        (29, [(10, 20), (20, 30)], 20),  # Over the single rows.
+    ]:
+        with pytest.raises(AssertionError, match=rf"other tables .*offset {differs}\).* to 10,"):
+            call(once, live(offset), cut(*ranges))
+    assert call(once, live(14), cut((0, 15)), mark(0, origin=ORIGIN._replace(term=7))) == []
+    same = cut((0, 4), (4, 10), (10, 20), (22, 30))  # Committed rows may be cut anywhere.
+    assert call(once, live(3, 9, 19, 20, 29), same) == ["r19", "r20", "r29"]
+
+
+def test_stored_cuts_are_deleted_once_they_are_committed(target, counting):
+    call(counting, live(9, 10, 19), cut((0, 10), (11, 20)))
+    call(counting, [], cut(committed=20))
+    first = cursor_id(ORIGIN)
+    with target.database.transaction() as transaction:
+        assert len(transaction.touching(STAGE, [Run(first, first + (1 << 68))])) == 1

@@ -239,3 +239,14 @@ def test_a_drain_sends_the_held_tables_first():
     assert source.request.positions[0].ordinal == 10
     source.commit()
     assert source.got(Drained)
+
+
+def test_uncommitted_counts_rows_and_not_their_sparse_offsets():
+    source = Source()
+    source.cut(0, 5_000, [7])
+    source.commit()
+    source.hear(source.link, LaneMessage(done=[Done(1, 1)]))
+    assert source.open.uncommitted == 7
+    source.do(Tick(), after_ms=5_000)
+    source.commit()
+    assert source.open.uncommitted == 0

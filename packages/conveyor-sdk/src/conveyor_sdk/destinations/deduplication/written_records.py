@@ -15,11 +15,12 @@ import logging
 import struct
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
-from itertools import compress
+from itertools import chain, compress
 
 from conveyor_sdk.carrier.lineage import LINEAGE_BYTES, Origin, first_id, terms_id
-from conveyor_sdk.carrier.progress import NO_PROGRESS, CallProgress, CommitMark
+from conveyor_sdk.carrier.progress import NO_PROGRESS, CallProgress, CommitMark, MarkedCuts
 from conveyor_sdk.destinations.database import AnswerTransaction, Transaction
+from conveyor_sdk.destinations.deduplication.cut_history import CutHistory, forget_cuts
 from conveyor_sdk.destinations.deduplication.partition_history import PartitionHistory
 from conveyor_sdk.destinations.deduplication.run_editor import RunEditor
 from conveyor_sdk.destinations.deduplication.stored_outputs import merged_answer
@@ -27,6 +28,7 @@ from conveyor_sdk.destinations.deduplication.written_runs import (
     REACH,
     Run,
     below,
+    clipped,
     overlapping,
     runs_of,
     shifted,
@@ -58,6 +60,9 @@ class WrittenRecords:
         ended: 16 bytes for each `ended` mark, from a sidecar that sends no commit marks; see
             `written_runs.py`.
         progress: The commit marks and the origins of the records.
+
+    Raises:
+        Busy: A source replays its rows in other tables than before; see `cut_history.py`.
     """
 
     def __init__(
@@ -146,6 +151,32 @@ class WrittenRecords:
             runs.load([area for of, *at in returning.values() for area in of.evidence_areas(*at)])
             done = [one for one, (of, *at) in returning.items() if of.had_effect(*at)]
             self._done = union([*without(self._done, runs_of([*returning])), *runs_of(done)])
+        self._cuts: list[CutHistory] = []
+        for mark in self._marks.values():
+            if mark.cuts is not None:
+                self._check_cuts(mark, mark.cuts)
+
+    def _check_cuts(self, mark: CommitMark, cuts: MarkedCuts) -> None:
+        """Compare a partition's cuts with the stored ones, if the call has records of it."""
+        origin = mark.origin
+        ids = runs_of([one for one in self._ids if one not in self._redriven])
+        own = {
+            first: clipped(ids, Run(first, first + REACH))
+            for first, (of, _) in self._paths.items()
+            if of == origin
+        }
+        offsets = union([shifted(run, -first) for first, runs in own.items() for run in runs])
+        if not offsets:
+            return
+        known = MarkedCuts(max(cuts.start, mark.committed), cuts.ranges)
+        history = CutHistory(self._histories[origin], self._runs, known, offsets)
+        if (offset := history.conflict()) is None:
+            self._cuts.append(history)
+        elif any(one._replace(term=origin.term) == origin and one > origin for one in self._marks):
+            # A seek has replaced these records, so they must neither take effect nor wait.
+            self._done = union([*self._done, *chain.from_iterable(own.values())])
+        else:
+            raise history.error(offset)
 
     def _committed(self, origin: Origin) -> int:
         """Return the offset below which the records of an origin are acknowledged."""
@@ -188,6 +219,8 @@ class WrittenRecords:
             history, path, _ = self._locate(span.first)
             history.track(path)
             written_paths.setdefault(history.origin, []).append(path)
+        for cuts in self._cuts:
+            cuts.store()
         self._apply_marks(written_paths)
         for history in self._histories.values():
             history.limit(self, self._transaction.history_max)
@@ -219,6 +252,7 @@ class WrittenRecords:
                 due.append((history, mark))
         self._runs.load([area for history, _ in due for area in history.in_flight(history.paths)])
         for history, mark in due:
+            forget_cuts(history, self._runs, mark.committed)
             history.advance(mark, self, written_paths.get(mark.origin, ()))
 
     def _earlier_terms(self, mark: CommitMark) -> list[PartitionHistory]:

@@ -200,10 +200,10 @@ class EdgeSender:
 
     def send_commit_mark(self, mark: CommitMark) -> None:
         """Send a new mark now, and again ahead of the frames whenever a lane is accepted."""
-        if self._commit_marks.update(mark):
+        if latest := self._commit_marks.update(mark):
             for lane in self.lanes.values():
                 if lane.ready:
-                    self._send_mark(lane, mark)
+                    self._send_mark(lane, latest)
 
     def send_barrier(self, barrier: Barrier) -> None:
         """Hold a barrier until all reachable consumers have sent it back."""

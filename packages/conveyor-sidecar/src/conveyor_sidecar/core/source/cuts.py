@@ -18,6 +18,7 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from conveyor_sdk.carrier.lineage import OFFSET_MAX
+from conveyor_sdk.carrier.progress import MarkedCuts
 from conveyor_sidecar.core.source.batches import BatchRejected, Cut
 from conveyor_sidecar.core.table import CutPlan
 
@@ -80,6 +81,11 @@ class Cuts:
         """Return the plan for a reader that replays from `low_offset` under the same term."""
         horizon = max(self._binding, min(self._horizon, next_offset))
         return CutPlan(tuple(self._ranges[self._index(low_offset) :]), horizon)
+
+    def marked(self, position: int) -> MarkedCuts:
+        """Return the committed tables from a committed position on, for a commit mark."""
+        committed = self._ranges[self._index(position) : self._index(self._committed_end)]
+        return MarkedCuts(position, tuple(committed))
 
     def check(self, first: int, end: int, rows: int, next_offset: int) -> None:
         """Raise `BatchRejected` unless the plan allows a batch with these offsets.

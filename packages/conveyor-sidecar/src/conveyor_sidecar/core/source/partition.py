@@ -124,16 +124,18 @@ class InFlight:
         records: The number of records above their partition's low mark.
         bytes: The size of their bodies.
         uncommitted: The number of ordinals that are acknowledged but not committed.
+        uncommitted_rows: The number of records and table rows that have those ordinals.
         ends: The number of partitions that were read to their end but not committed as finished.
     """
 
-    __slots__ = ("bytes", "ends", "readings", "records", "uncommitted")
+    __slots__ = ("bytes", "ends", "readings", "records", "uncommitted", "uncommitted_rows")
 
     def __init__(self) -> None:
         self.readings: dict[Reading, None] = {}
         self.records = 0
         self.bytes = 0
         self.uncommitted = 0
+        self.uncommitted_rows = 0
         self.ends = 0
 
     @property
@@ -212,6 +214,8 @@ class Partition:
         self.failures = 0
         self.problem = ""
         self.committed_ordinal = assigned.next_ordinal
+        self._uncommitted_rows = 0
+        self._asked_rows = 0  # Those of them that the latest `commit` covers.
         self.committed_end = False
         self.released = False
         plan = assigned.cut_plan
@@ -314,8 +318,10 @@ class Partition:
         """Advance the low mark over all consecutive acknowledged batches."""
         readings, custody = self._readings, self._custody
         held, held_bytes, low_ordinal = self.held, self.held_bytes, self.low_ordinal
+        rows = 0
         while readings and readings[0].ended:
             passed = readings.popleft()
+            rows += passed.records + passed.more_rows
             self._marks.acknowledged(self.low_ordinal, passed.end_ordinal, passed)
             self.low_ordinal = passed.end_ordinal
             self.low_position = passed.end_position
@@ -327,6 +333,8 @@ class Partition:
             custody.records -= held - self.held
             custody.bytes -= held_bytes - self.held_bytes
             custody.uncommitted += self.low_ordinal - low_ordinal
+            custody.uncommitted_rows += rows
+            self._uncommitted_rows += rows
         self._on_ended(self, reading, held - self.held)
 
     @property
@@ -337,6 +345,7 @@ class Partition:
     def commit(self) -> PositionCommit:
         """Return the position that can be committed now."""
         finished = self._is_finished
+        self._asked_rows = self._uncommitted_rows
         plan = NO_CUTS if self.cuts is None else self.cuts.to_commit(self.low_ordinal)
         return PositionCommit(
             self.key, self.term, self.low_ordinal, self.low_position, finished, plan
@@ -348,6 +357,9 @@ class Partition:
         if commit.ordinal > self.committed_ordinal:
             self._custody.uncommitted -= commit.ordinal - self.committed_ordinal
             self.committed_ordinal = commit.ordinal
+            self._custody.uncommitted_rows -= self._asked_rows
+            self._uncommitted_rows -= self._asked_rows
+            self._asked_rows = 0
         if self.cuts is not None:
             self.cuts.committed(commit.cut_plan, commit.ordinal)
         if commit.finished and not self.committed_end:
@@ -357,7 +369,10 @@ class Partition:
     def commit_mark(self, *, stops: bool = False) -> CommitMark:
         """Return the commit mark for transactional services. `stops` marks a stopping reader."""
         is_done = self.empty and not self.due and (stops or self.draining or self.read_out)
-        return self._marks.mark(is_last=is_done)
+        mark = self._marks.mark(is_last=is_done)
+        if self.cuts is None:
+            return mark
+        return mark._replace(cuts=self.cuts.marked(self.committed_ordinal))
 
     def left_off(self) -> ResumePoint:
         """Return the point at which to resume under the same term."""
@@ -378,6 +393,7 @@ class Partition:
         custody.records -= self.held
         custody.bytes -= self.held_bytes
         custody.uncommitted -= self.uncommitted
+        custody.uncommitted_rows -= self._uncommitted_rows
         custody.ends -= self.read_out and not self.committed_end
         held, self.held = self.held, 0
         return held

@@ -136,8 +136,12 @@ class Reader:
 
     @property
     def uncommitted(self) -> int:
-        """The number of acknowledged records whose position is not known to be committed."""
-        return self._custody.uncommitted
+        """The number of acknowledged rows whose position is not known to be committed.
+
+        It is at least 1 while a position is uncommitted, even if that only skips a gap.
+        """
+        custody = self._custody
+        return max(custody.uncommitted_rows, 1) if custody.uncommitted else 0
 
     @property
     def open(self) -> OpenRecords:
@@ -147,7 +151,7 @@ class Reader:
         if self._tables.used:
             found.records += sum([reading.more_rows for reading in custody.readings])
             found.cut_since_ms = self._tables.since_ms
-        found.uncommitted = custody.uncommitted
+        found.uncommitted = self.uncommitted
         found.released = [partition.key.partition for partition in self._released]
         if self._failed:
             failed = next(iter(self._failed))

@@ -66,6 +66,7 @@ class ServiceMarks:
         self._context = context
         self._owner = owner
         self._latest = LatestMarks()
+        self._before_seek = LatestMarks()  # The cuts of tables that a seek has left in flight.
         self._pending: dict[Origin, CommitMark] = {}
         self._in_calls: dict[int, tuple[int, Sequence[CommitMark]]] = {}
         self._barriers: list[Barrier] = []
@@ -80,9 +81,13 @@ class ServiceMarks:
 
     def update(self, mark: CommitMark) -> None:
         """Accept a mark from upstream."""
-        if self._latest.update(mark) and mark.committed:
-            self._pending[mark.origin] = mark
-            self._is_due |= mark.is_last
+        known = self._latest.of_partition(mark.origin)
+        if known is not None and known.cuts and known.origin.term < mark.origin.term:
+            self._before_seek.update(known._replace(committed=0, complete=()))
+        latest = self._latest.update(mark)
+        if latest is not None and latest.committed:
+            self._pending[latest.origin] = latest
+            self._is_due |= latest.is_last
             self._context.touch(self._owner)
 
     def hold(self, barrier: Barrier) -> None:
@@ -119,9 +124,11 @@ class ServiceMarks:
             # A mark of a newer term tells the service that the record's own term has ended.
             if (mark := self._latest.of_partition(unwrapped(origin))) is None:
                 continue
+            if (earlier := self._before_seek.of(origin)) is not None:
+                marks.setdefault(origin, earlier)
             if mark.origin in self._pending:
                 marks[mark.origin] = self._pending[mark.origin]
-            elif mark.replays_from is not None:
+            elif mark.replays_from is not None or mark.cuts or earlier:
                 marks[mark.origin] = mark._replace(committed=0, complete=())
         callers = self._context.callers
         self._in_calls = {one: sent for one, sent in self._in_calls.items() if one in callers}
