@@ -160,6 +160,14 @@ def test_json_rows_do_not_depend_on_blocks_or_on_resuming(
     assert again[2] <= schemas
 
 
+def test_small_json_blocks_are_combined(written, monkeypatch):
+    monkeypatch.setattr(jsonl_module, "BLOCK_BYTES", len(GOOD))
+    path = written(GOOD * 9)
+    assert [len(table) for table, _ in jsonl_tables(path)] == [4, 4, 1]
+    monkeypatch.setattr(jsonl_module, "TABLE_BYTES", 1)
+    assert [len(table) for table, _ in jsonl_tables(path)] == [1] * 9
+
+
 def test_json_offsets_never_change(written):
     """They are stored as positions."""
     assert [offset for _, offset in read(jsonl_tables, written(GOOD * 2))[0]] == [2360083, 4780815]

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import BinaryIO, NamedTuple
+from typing import BinaryIO, NamedTuple, TypeVar
 
 import numpy as np
 import pyarrow as pa
@@ -34,6 +35,8 @@ from conveyor_sdk.readers.row_offsets import (
     without,
 )
 from conveyor_sdk.tables.json_texts import is_bytes, is_text
+
+T = TypeVar("T")
 
 BLOCK_BYTES = 1024 * 1024
 IRREGULAR_BYTES = 256 * 1024
@@ -106,20 +109,36 @@ def csv_tables(
         found = pa.schema((name, pa.string()) for name in reader.names)
         advice = "; to name the columns of a file without a header, use names="
         wanted = selected(found, columns, schema, advice)
-        start = reader.place
         parser = BlockParser(reader.names, reader.delimiter, wanted, null_values)
-        for rows in _parsed(reader, file, parser, wanted.names):
-            offsets = rows.offsets
-            table, faults = _typed(rows, wanted, null_values, strings_can_be_null)
-            bad_rows = []
-            for row, reason in sorted(faults.items()):
-                begin = int(offsets[row - 1]) >> CHECK_BITS if row else start
-                length = min((int(offsets[row]) >> CHECK_BITS) - begin, TEXT_CHARACTERS_MAX)
-                text = os.pread(file.fileno(), length, begin).decode(reader.encoding, "replace")
-                where = f"the row at byte {begin}: {reason}"
-                bad_rows.append(BadRow(int(offsets[row]), where, text.strip("\r\n")))
-            start = int(offsets[-1]) >> CHECK_BITS
-            yield table, RowOffsets(offsets[without(len(offsets), faults)], bad_rows)
+        blocks = _parsed(reader, file, parser, wanted.names)
+        typed = (_typed(rows, wanted, null_values, strings_can_be_null) for rows in blocks)
+        yield from _read_ahead(_tables(reader, file, typed))
+
+
+def _read_ahead(tables: Iterator[T]) -> Iterator[T]:
+    """Parse the next table in a thread, so that the caller's event loop can serve other stages."""
+    with ThreadPoolExecutor(1, thread_name_prefix="csv") as pool:
+        ahead = pool.submit(lambda: next(tables, None))
+        while (table := ahead.result()) is not None:
+            ahead = pool.submit(lambda: next(tables, None))
+            yield table
+
+
+def _tables(
+    reader: CsvReader, file: BinaryIO, blocks: Iterator[_Rows]
+) -> Iterator[tuple[pa.Table, RowOffsets]]:
+    """Add the text of each bad row."""
+    start = reader.place
+    for table, offsets, faults in blocks:
+        bad_rows = []
+        for row, reason in sorted(faults.items()):
+            begin = int(offsets[row - 1]) >> CHECK_BITS if row else start
+            length = min((int(offsets[row]) >> CHECK_BITS) - begin, TEXT_CHARACTERS_MAX)
+            text = os.pread(file.fileno(), length, begin).decode(reader.encoding, "replace")
+            where = f"the row at byte {begin}: {reason}"
+            bad_rows.append(BadRow(int(offsets[row]), where, text.strip("\r\n")))
+        start = int(offsets[-1]) >> CHECK_BITS
+        yield table, RowOffsets(offsets[without(len(offsets), faults)], bad_rows)
 
 
 def _spell(option: str, value: object) -> str:
@@ -179,8 +198,8 @@ def _irregular(reader: CsvReader, wanted: Sequence[str]) -> Iterator[_Rows]:
 
 def _typed(
     rows: _Rows, schema: pa.Schema, null_values: Sequence[str], strings_can_be_null: bool
-) -> tuple[pa.Table, dict[int, str]]:
-    """Return the good rows with their declared types, and the reasons for all others."""
+) -> _Rows:
+    """Give the table its declared types and remove its bad rows, which keep their offsets."""
     table, numbers = rows.table, np.flatnonzero(without(len(rows.table), rows.faults))
     if rows.faults:
         table = table.take(numbers)
@@ -199,4 +218,5 @@ def _typed(
             column = pc.replace_substring_regex(column, r"^\+(\d)", r"\1")
         table = table.set_column(index, field.name, column)
     table, faults = converted(table, schema)
-    return table, rows.faults | {int(numbers[row]): why for row, why in faults.items()}
+    faults = rows.faults | {int(numbers[row]): why for row, why in faults.items()}
+    return _Rows(table, rows.offsets, faults)

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
+import numpy as np
 import pyarrow as pa
 
 from conveyor_sdk.readers.columns import (
@@ -21,6 +22,9 @@ from conveyor_sdk.readers.jsonl.parser import BlockParser
 from conveyor_sdk.readers.row_offsets import RowOffsets
 
 BLOCK_BYTES = 4 * 1024 * 1024
+TABLE_BYTES = 2_000_000
+"""Blocks are combined up to this size, because every table costs a commit and a call per stage."""
+BLOCKS_PER_TABLE = 4
 THREADS = 2
 """The number of blocks that are parsed ahead of the caller."""
 
@@ -84,7 +88,7 @@ def jsonl_tables(
             skips_others=columns is not None,
             terminator=file.terminator,
         )
-        for table, offsets in _parsed_ahead(parser, file.blocks(place, BLOCK_BYTES)):
+        for table, offsets in _combined(_parsed_ahead(parser, file.blocks(place, BLOCK_BYTES))):
             if len(table) or offsets.bad_rows:
                 yield table, offsets
 
@@ -98,6 +102,23 @@ def _without_null_lists(field: pa.Field, *, in_list: bool = False) -> pa.Field:
             pa.struct(_without_null_lists(one, in_list=in_list) for one in field.type)
         )
     return field.with_type(pa.string()) if in_list and pa.types.is_null(field.type) else field
+
+
+def _combined(
+    parsed: Iterator[tuple[pa.Table, RowOffsets]],
+) -> Iterator[tuple[pa.Table, RowOffsets]]:
+    """Add blocks to a table while another one of the same size would fit."""
+    for first in parsed:
+        parts, size = [first], first[0].nbytes
+        while len(parts) < BLOCKS_PER_TABLE and size + size // len(parts) <= TABLE_BYTES:
+            if (part := next(parsed, None)) is None:
+                break
+            parts.append(part)
+            size += part[0].nbytes
+        values = np.concatenate([offsets.values for _, offsets in parts])
+        bad_rows = [bad for _, offsets in parts for bad in offsets.bad_rows]
+        table = pa.concat_tables([table for table, _ in parts])
+        yield table.combine_chunks(), RowOffsets(values, bad_rows)
 
 
 def _parsed_ahead(
