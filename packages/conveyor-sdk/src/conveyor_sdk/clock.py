@@ -7,12 +7,10 @@ import time
 from collections.abc import AsyncGenerator
 from datetime import timedelta
 
+from conveyor_sdk.carrier.end_of_input import TICK as TICK  # noqa: PLC0414 - part of this module's API
 from conveyor_sdk.handlers.sources import Source, source
 from conveyor_sdk.record import Record
 from conveyor_sdk.state.window_kinds import microseconds, time_of
-
-TICK = "conveyor.tick"
-"""The type of a tick record. The record's value is the time of the tick."""
 
 
 def clock(every: str | timedelta = "10s", *, name: str = "clock") -> Source:

@@ -235,12 +235,13 @@ class Harness:
         position: bytes = b"pos",
         keyed: bool = False,
         event_time_us: int | None = None,
+        read_us: int | None = None,
     ) -> list[Effect]:
         """The source of stage `src` sends a batch on the stream that was opened last."""
         body, lengths = records_of(*names)
         event = SourceBatchRead(self.source, self.stream, partition, body, lengths, position)
         event.key_hashes = write_u64(map(key_of, names)) if keyed else b""
-        event.event_time_us = event_time_us
+        event.event_time_us, event.read_us = event_time_us, read_us
         return self.do(event)
 
     def open_source(self) -> OpenSource:

@@ -29,6 +29,7 @@ from conveyor_raft.router import (
 from conveyor_raft.router.commands import SingleCommand
 from conveyor_registry.core.entries import lists
 from conveyor_registry.core.sources import Chosen
+from conveyor_registry.core.tick_partitions import is_tick_partition
 from conveyor_registry.model import Graph, Pipeline
 from conveyor_registry.model.service_kind import ServiceKind
 
@@ -150,6 +151,7 @@ def ends_taken_back(
             row
             for row in state.partitions_of(pipeline_id, stage)
             if row.owned or (pipeline_id, stage, row.partition) in state.positions
+            if not is_tick_partition(row.partition)
         ]
         if owned := tuple(_nobodys(row.partition) for row in begun if row.owned):
             yield RouterCommand.AssignSourcePartitions(

@@ -36,6 +36,7 @@ from conveyor_registry.core.placement import place
 from conveyor_registry.core.reasons import pointed_out, why_missing, why_short
 from conveyor_registry.core.sources import SourcePartitions
 from conveyor_registry.core.stage_databases import databases_of, databases_seen, recording
+from conveyor_registry.core.tick_partitions import tick_commands
 from conveyor_registry.model import DocumentRefused, Pipeline, Severity, Stage, document_of
 from conveyor_registry.model.policies import Delivery
 from conveyor_registry.model.service_kind import ServiceKind
@@ -159,6 +160,7 @@ class PipelineSteps:
         for stage, parts in sources.items():
             self._commands += parts.commands(placement[stage], ready=ready)
         if not wrong:
+            self._commands += tick_commands(self._state, of, pipeline, placement, self._leaving)
             self._commands += ends.commands()
         if wrong:
             self._phase(PipelinePhase.PENDING, wrong)

@@ -22,6 +22,7 @@ from conveyor_raft.router import (
     RouterState,
 )
 from conveyor_registry import Matcher, instances_of, model, parsed_pipeline
+from conveyor_registry.core.tick_partitions import is_tick_partition
 from conveyor_router.control_plane import IMBALANCE_SHOWN_MS, ControlPlane
 from conveyor_router.operators.apply import service_names
 from conveyor_router.operators.resources import pipeline_resource, summary_message
@@ -58,7 +59,8 @@ class PipelineStatuses:
     def _positions(self) -> dict[str, list[PositionRecord]]:
         found: defaultdict[str, list[PositionRecord]] = defaultdict(list)
         for position in self._state.positions.values():
-            found[position.pipeline_id].append(position)
+            if not is_tick_partition(position.partition):
+                found[position.pipeline_id].append(position)
         return found
 
     @cached_property
@@ -87,7 +89,7 @@ class PipelineStatuses:
         numbers: dict[tuple[str, str], int] = {}
         for partition in state.partitions_of(pipeline_id):
             numbers[partition.stage, partition.partition] = partition.number
-            if partition.owned:
+            if partition.owned and not is_tick_partition(partition.partition):
                 owned[partition.stage, partition.index] += 1
         positions = sorted(
             self._positions.get(pipeline_id, ()),

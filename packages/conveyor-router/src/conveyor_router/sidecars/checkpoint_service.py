@@ -11,6 +11,7 @@ from conveyor_grpc.interceptors import Context
 from conveyor_grpc.wire import checkpoint_pb2 as wire
 from conveyor_grpc.wire.checkpoint_pb2_grpc import CheckpointServiceServicer
 from conveyor_raft.router import Refusal, RefusalCode
+from conveyor_registry.core.tick_partitions import is_tick_partition
 from conveyor_router.control_plane import ControlPlane
 
 COMMITS_MAX = 4_096
@@ -54,6 +55,7 @@ class CheckpointServicer(CheckpointServiceServicer):
         positions = [
             position_message(record)
             for record in state.positions_of(request.pipeline)
+            if not is_tick_partition(record.partition)
             if not request.stage or record.stage == request.stage
         ]
         return wire.GetPositionsResponse(positions=positions, revision=state.revision)

@@ -900,24 +900,35 @@ class LaneWatermark(_message.Message):
     LANE_FIELD_NUMBER: _builtins.int
     EVENT_TIME_US_FIELD_NUMBER: _builtins.int
     STATUS_FIELD_NUMBER: _builtins.int
+    SILENT_UNTIL_US_FIELD_NUMBER: _builtins.int
     lane: _builtins.int
     event_time_us: _builtins.int
     """Unix time in microseconds. Unset if not known yet."""
     status: Global___WatermarkStatus.ValueType
+    silent_until_us: _builtins.int
+    """Only if idle: the event time that the silence of the producer's sources implies. Unset if it
+    implies nothing. The last microsecond of the year 9999 means that they have sent no record.
+    """
     def __init__(
         self,
         *,
         lane: _builtins.int = ...,
         event_time_us: _builtins.int | None = ...,
         status: Global___WatermarkStatus.ValueType = ...,
+        silent_until_us: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_event_time_us", b"_event_time_us", "event_time_us", b"event_time_us"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_event_time_us", b"_event_time_us", "_silent_until_us", b"_silent_until_us", "event_time_us", b"event_time_us", "silent_until_us", b"silent_until_us"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_event_time_us", b"_event_time_us", "event_time_us", b"event_time_us", "lane", b"lane", "status", b"status"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_event_time_us", b"_event_time_us", "_silent_until_us", b"_silent_until_us", "event_time_us", b"event_time_us", "lane", b"lane", "silent_until_us", b"silent_until_us", "status", b"status"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__event_time_us: _TypeAlias = _typing.Literal["event_time_us"]  # noqa: Y015
     _WhichOneofArgType__event_time_us: _TypeAlias = _typing.Literal["_event_time_us", b"_event_time_us"]  # noqa: Y015
+    _WhichOneofReturnType__silent_until_us: _TypeAlias = _typing.Literal["silent_until_us"]  # noqa: Y015
+    _WhichOneofArgType__silent_until_us: _TypeAlias = _typing.Literal["_silent_until_us", b"_silent_until_us"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__event_time_us) -> _WhichOneofReturnType__event_time_us | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__silent_until_us) -> _WhichOneofReturnType__silent_until_us | None: ...
 
 Global___LaneWatermark: _TypeAlias = LaneWatermark  # noqa: Y015
 

@@ -149,6 +149,8 @@ class ServiceDescription(_message.Message):
     DATABASE_FIELD_NUMBER: _builtins.int
     COMMIT_MARKS_FIELD_NUMBER: _builtins.int
     ACCEPTS_TABLES_FIELD_NUMBER: _builtins.int
+    TAKES_TICKS_FIELD_NUMBER: _builtins.int
+    ADVANCES_WHEN_IDLE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """The name that manifests refer to."""
     kind: Global___Kind.ValueType
@@ -193,6 +195,13 @@ class ServiceDescription(_message.Message):
     """
     accepts_tables: _builtins.bool
     """Transforms and sinks only: the service accepts tables as well as single records."""
+    takes_ticks: _builtins.bool
+    """Only with `hears_of_end` and `accepts_tables`: while its unbounded sources are idle, the
+    transform receives a record of type conveyor.tick without a payload whenever its watermark has
+    advanced, and once when it starts. That record is repeated for as long as it produces output.
+    """
+    advances_when_idle: _builtins.bool
+    """Only with `takes_ticks`: the watermark also advances while all sources are live but silent."""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
@@ -232,10 +241,12 @@ class ServiceDescription(_message.Message):
         database: _builtins.str = ...,
         commit_marks: _builtins.bool = ...,
         accepts_tables: _builtins.bool = ...,
+        takes_ticks: _builtins.bool = ...,
+        advances_when_idle: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["call_timeout", b"call_timeout", "prepared_timeout", b"prepared_timeout"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_tables", b"accepts_tables", "batch_bytes_max", b"batch_bytes_max", "batch_records_max", b"batch_records_max", "bounded", b"bounded", "call_timeout", b"call_timeout", "commit_marks", b"commit_marks", "concurrency_max", b"concurrency_max", "database", b"database", "hears_of_end", b"hears_of_end", "idempotent", b"idempotent", "kind", b"kind", "labels", b"labels", "name", b"name", "no_partitions", b"no_partitions", "partitions", b"partitions", "prepared_timeout", b"prepared_timeout", "push", b"push", "stable_offsets", b"stable_offsets", "transactional", b"transactional", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_tables", b"accepts_tables", "advances_when_idle", b"advances_when_idle", "batch_bytes_max", b"batch_bytes_max", "batch_records_max", b"batch_records_max", "bounded", b"bounded", "call_timeout", b"call_timeout", "commit_marks", b"commit_marks", "concurrency_max", b"concurrency_max", "database", b"database", "hears_of_end", b"hears_of_end", "idempotent", b"idempotent", "kind", b"kind", "labels", b"labels", "name", b"name", "no_partitions", b"no_partitions", "partitions", b"partitions", "prepared_timeout", b"prepared_timeout", "push", b"push", "stable_offsets", b"stable_offsets", "takes_ticks", b"takes_ticks", "transactional", b"transactional", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -408,6 +408,8 @@ class Engine:
         reader = self._readers.get(event.source)
         if reader is None or not reader.batch(event):
             self._context.return_pushes([event.push] if event.push else [])
+        else:
+            reader.partitions[event.partition].clock.read_us = event.read_us
 
     def _source_skipped(self, event: events.SourceSkipped) -> None:
         if (reader := self._readers.get(event.source)) is not None:
@@ -452,6 +454,7 @@ class Engine:
             reader.fence(partition)
         elif (runner := self._runners.get(partition.instance)) is not None:
             runner.end_of_input.fence(partition)
+            runner.ticks.fence(partition)
 
     def _reader_of(self, partition: Partition) -> Reader | None:
         reader = self._readers.get(partition.instance)

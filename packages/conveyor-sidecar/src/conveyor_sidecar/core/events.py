@@ -168,6 +168,8 @@ class ServiceUp:
         transactional: Whether it keeps deduplication records and needs to know when to delete them.
         commit_marks: Whether it learns that from commit marks.
         accepts_tables: Whether it accepts tables.
+        takes_ticks: Whether it is called with ticks while no records arrive.
+        advances_when_idle: Whether its watermark follows the silence of its sources.
         concurrency_max: The maximum number of concurrent calls.
         batch_records_max: The maximum records per call, or 0 for no limit of its own.
         batch_bytes_max: The maximum bytes per call, or 0 for no limit of its own.
@@ -181,6 +183,8 @@ class ServiceUp:
     transactional: bool = False
     commit_marks: bool = False
     accepts_tables: bool = False
+    takes_ticks: bool = False
+    advances_when_idle: bool = False
 
 
 @dataclass(slots=True)
@@ -253,6 +257,7 @@ class SourceBatchRead:
         traceparent: The batch's trace context.
         push: The number of a pushed batch, or 0. It results in one `PushEnded` or `PushReturned`.
         event_time_us: The last record's event time in Unix microseconds, or None if unusable.
+        read_us: When the batch was read, in Unix microseconds, or None if unknown.
         rows: If the batch is a cut, a u32 column with the number of rows of each of its tables.
         first_offset: If the batch is a cut, the offset of its first row.
     """
@@ -272,6 +277,7 @@ class SourceBatchRead:
     event_time_us: int | None = None
     rows: bytes = b""
     first_offset: int = 0
+    read_us: int | None = None
 
 
 @dataclass(slots=True)

@@ -164,6 +164,7 @@ def _control(message: core.LaneMessage) -> wire.LaneMessage:
                 lane=said.lane,
                 event_time_us=said.watermark.time_us,
                 status=WATERMARK_STATUS[said.watermark.flow],
+                silent_until_us=said.watermark.silent_us,
             )
             for said in message.watermarks
         ],
@@ -311,11 +312,11 @@ def _watermark(said: wire.LaneWatermark) -> core.LaneWatermark:
         raise ProtocolError(
             f"a peer's watermark of lane {said.lane} has unknown status {said.status}"
         )
-    if not said.HasField("event_time_us"):
-        return core.LaneWatermark(said.lane, Watermark(None, flow))
-    if not _TIME_MIN_US <= said.event_time_us <= _TIME_MAX_US:
+    time_us = said.event_time_us if said.HasField("event_time_us") else None
+    silent_us = said.silent_until_us if said.HasField("silent_until_us") else None
+    if not all(_TIME_MIN_US <= (one or 0) <= _TIME_MAX_US for one in (time_us, silent_us)):
         raise ProtocolError(f"a peer's watermark of lane {said.lane} is out of range")
-    return core.LaneWatermark(said.lane, Watermark(said.event_time_us, flow))
+    return core.LaneWatermark(said.lane, Watermark(time_us, flow, silent_us))
 
 
 def _account_out(account: Account, lane: int = 0) -> wire.LaneAccount:

@@ -17,14 +17,20 @@ Rules:
 - An input that has not reported a watermark is waited for.
 - If no input is active, the maximum applies, so the order in which they went idle or finished does
   not matter.
+
+Idle inputs also report how far their *silence* implies that event time has advanced. A partition
+that was live continues from its watermark at the pace of the clock. Only the source's sidecar
+advances that time, so it stops if that sidecar is unreachable. Only services that ask for it get it
+as their watermark.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Hashable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 
+from conveyor_sdk.carrier.end_of_input import HIGHEST_WATERMARK_US
 from conveyor_sidecar.core.table import WatermarkPolicy
 
 
@@ -44,10 +50,13 @@ class Watermark:
         time_us: All records before this time, in Unix microseconds, are acknowledged. None if
             unknown.
         flow: Whether consumers must wait for it.
+        silent_us: If it is idle, the time that its silence implies. None if it implies nothing, and
+            `HIGHEST_WATERMARK_US` if it has had no record and so sets no limit.
     """
 
     time_us: int | None = None
     flow: Flow = Flow.ACTIVE
+    silent_us: int | None = field(default=None, compare=False)
 
 
 UNKNOWN = Watermark()
@@ -63,13 +72,15 @@ class PartitionClock:
     Attributes:
         quiet_since_ms: Since when it has had no record while it could have sent one. None if a
             record is in flight, or was at the last check.
+        read_us: When its last batch was read, in Unix microseconds.
     """
 
-    __slots__ = ("_latest_us", "quiet_since_ms")
+    __slots__ = ("_latest_us", "quiet_since_ms", "read_us")
 
     def __init__(self) -> None:
         self._latest_us: int | None = None
         self.quiet_since_ms: int | None = None
+        self.read_us: int | None = None
 
     def ended(self, event_time_us: int | None) -> None:
         """Note that all records up to one with this event time are acknowledged."""
@@ -99,6 +110,19 @@ class PartitionClock:
             None if latest_us is None else latest_us - 1_000 * policy.disorder_ms,
             Flow.IDLE if idle else Flow.ACTIVE,
         )
+
+    def silent_us(self, policy: WatermarkPolicy, quiet_ms: int) -> int | None:
+        """Return the `Watermark.silent_us` of an idle partition.
+
+        A partition whose newest record was already old when it was read is replaying history. Its
+        silence says nothing about the event time of its next record.
+        """
+        if self._latest_us is None:
+            return HIGHEST_WATERMARK_US
+        margin_us = 1_000 * (policy.idle_ms + policy.disorder_ms)
+        if self.read_us is None or self.read_us - self._latest_us > margin_us:
+            return None
+        return self._latest_us + 1_000 * quiet_ms - margin_us
 
     def quiet_ms(self, now_ms: int, able_since_ms: int = 0) -> int:
         """Return how long it has had no record while it could have sent one."""
@@ -179,6 +203,18 @@ class Inputs:
         return self.watermark
 
     @property
+    def silent_us(self) -> int | None:
+        """The `Watermark.silent_us` of all unfinished inputs together."""
+        said = self._said.values()
+        return earliest([one.silent_us for one in said if one.flow is not Flow.FINISHED])
+
+    @property
     def holder(self) -> Hashable | None:
         """The active input that holds the watermark back: an unknown one, or else the lowest."""
         return min(self._active, key=self._active.__getitem__, default=None)
+
+
+def earliest(silent_us: Collection[int | None]) -> int | None:
+    """Combine values of `Watermark.silent_us`."""
+    known = [one for one in silent_us if one is not None]
+    return min(known, default=HIGHEST_WATERMARK_US) if len(known) == len(silent_us) else None

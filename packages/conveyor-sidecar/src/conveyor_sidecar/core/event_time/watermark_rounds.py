@@ -10,7 +10,8 @@ reported yet. When an instance moves, its last watermark holds until its new own
 partition moves to another instance, or an instance is removed, the last watermark holds for
 `watermark_handover_ms`; by then the new owner has reported that it waits for the partition. A
 source instance that replaces another cannot know which partitions its predecessor last gave away,
-so it waits for the same time. Rounds pause while there are no events and every source is idle.
+so it waits for the same time. Rounds pause while there are no events and every source is idle,
+except to advance the time that the silence of a live source implies.
 
 A windowed stage may still emit results that are older than its watermark. Its consumers therefore
 get its emitted watermark (`emitted_watermark`), or they would treat those results as late. A stage
@@ -21,7 +22,9 @@ watermark.
 from __future__ import annotations
 
 from collections.abc import Collection, Hashable, Mapping
+from dataclasses import replace
 
+from conveyor_sdk.carrier.end_of_input import HIGHEST_WATERMARK_US
 from conveyor_sidecar.core.account.statistics import StageWatermark
 from conveyor_sidecar.core.context import EngineContext
 from conveyor_sidecar.core.event_time.watermark import Flow, Inputs, Watermark
@@ -35,6 +38,8 @@ from conveyor_sidecar.core.timers import Timer
 
 _PREDECESSOR = ""
 """A pseudo-input for the instance's previous owner, which is waited for like a removed input."""
+_Told = dict[int, tuple[str, Watermark, int | None]]
+"""By lane, the link and the watermark that were last sent, with its `silent_us`."""
 
 
 class WatermarkRounds:
@@ -64,7 +69,8 @@ class WatermarkRounds:
         self._inputs: dict[InstanceKey, Inputs] = {}
         self._producers: dict[InstanceKey, set[Hashable]] = {}
         self._revision = -1
-        self._told: dict[int, tuple[str, Watermark]] = {}
+        self._told: _Told = {}
+        self._silence: Timer | None = None
         self._timer: Timer | None = None
 
     def wake(self) -> None:
@@ -123,9 +129,8 @@ class WatermarkRounds:
             }
             self._expect(self._inputs[key], self._producers.get(key, set()) | lanes)
         told, self._told = self._told, {}
-        for key, part in parts.items():
-            self._context.watermarks[key] = self._inputs[key].advance().time_us
-            present = self._inputs[key].present
+        for part in parts.values():
+            present = self._advance(table, part)
             if isinstance(part, Runner) and (part.stage.has_windows or part.given_out.is_reported):
                 present = _given_out(part, present)
             self._tell(part, present, told)
@@ -134,6 +139,37 @@ class WatermarkRounds:
         active = [self._inputs[key].present.flow is Flow.ACTIVE for key in self._readers]
         if any(active) or any(inputs.leaving for inputs in self._inputs.values()):
             self.wake()  # Idle timeouts and grace periods expire without an event.
+
+    def _advance(self, table: Table, part: Reader | Runner) -> Watermark:
+        """Set the watermark of an instance's calls, and return the combination of its inputs."""
+        inputs, watermarks = self._inputs[part.key], self._context.watermarks
+        times = [inputs.advance().time_us, watermarks.get(part.key)]
+        present = inputs.present
+        if present.flow is Flow.IDLE:
+            present = replace(present, silent_us=self._silent_us(table, part))
+        is_followed = isinstance(part, Runner) and part.ticks.advances_when_idle
+        if is_followed and present.silent_us != HIGHEST_WATERMARK_US:
+            times.append(present.silent_us)
+        watermarks[part.key] = max([one for one in times if one is not None], default=None)
+        if isinstance(part, Runner) and present.flow is Flow.IDLE:
+            part.ticks.idle_at(watermarks[part.key])
+        return present
+
+    def _silent_us(self, table: Table, part: Reader | Runner) -> int | None:
+        """Return an idle instance's `Watermark.silent_us`, and schedule its next update."""
+        if isinstance(part, Runner):
+            silent_us = self._inputs[part.key].silent_us
+            return silent_us if silent_us is None or _is_fed(table, part.key) else None
+        silent_us = part.watermark.silent_us(part.stage.watermark, self._context.now_ms)
+        if silent_us not in (None, HIGHEST_WATERMARK_US) and self._silence is None:
+            self._silence = self._context.timers.at(
+                part.watermark.silent_due_ms, self._silence_is_due
+            )
+        return silent_us
+
+    def _silence_is_due(self) -> None:
+        self._silence = None
+        self.wake()
 
     def _assign(self, table: Table, reader: Reader, begins: bool) -> None:
         """Set a source's inputs to the partitions that the table assigns to it."""
@@ -150,15 +186,13 @@ class WatermarkRounds:
     def _expect(self, inputs: Inputs, names: Collection[Hashable]) -> None:
         inputs.expect(names, self._context.now_ms, self._context.options.watermark_handover_ms)
 
-    def _tell(
-        self, part: Reader | Runner, watermark: Watermark, told: dict[int, tuple[str, Watermark]]
-    ) -> None:
+    def _tell(self, part: Reader | Runner, watermark: Watermark, told: _Told) -> None:
         """Send a watermark on the lanes that do not have it yet."""
         for lane in part.out_edges.lanes:
             if lane.ready:
                 link = self._links.link_of(lane)
-                self._told[lane.number] = link, watermark
-                if told.get(lane.number) != (link, watermark):
+                self._told[lane.number] = link, watermark, watermark.silent_us
+                if told.get(lane.number) != self._told[lane.number]:
                     said = LaneWatermark(lane.number, watermark)
                     self._context.bundle(link).watermarks.append(said)
 
@@ -166,12 +200,21 @@ class WatermarkRounds:
 def _given_out(runner: Runner, present: Watermark) -> Watermark:
     """Return the watermark for a windowed stage's consumers, held back by pending results."""
     given_out = runner.given_out
-    given_out.look(ack for lane in runner.incoming_lanes.lanes for ack in lane.open.values())
+    if runner.ticks.are_delivered:
+        given_out.look(ack for lane in runner.incoming_lanes.lanes for ack in lane.open.values())
     emits_at_end = runner.stage.has_windows and not runner.end_of_input.has_ended
     if present.flow is Flow.FINISHED and not emits_at_end:
         return present
     flow = Flow.ACTIVE if present.flow is Flow.FINISHED else present.flow
-    return Watermark(given_out.until_us or None, flow)
+    until_us = given_out.until_us or None
+    return Watermark(until_us, flow, until_us if flow is Flow.IDLE else None)
+
+
+def _is_fed(table: Table, consumer: InstanceKey) -> bool:
+    """Return whether every upstream stage has an instance. One without is unavailable, not idle."""
+    pipeline = table.pipelines[consumer.pipeline]
+    running = {instance.stage for instance in pipeline.instances}
+    return all(one.producer in running for one in pipeline.edges if one.consumer == consumer.stage)
 
 
 def _producers(table: Table, consumer: InstanceKey) -> set[Hashable]:

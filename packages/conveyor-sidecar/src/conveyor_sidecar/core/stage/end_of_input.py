@@ -22,7 +22,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from conveyor_sdk.carrier.end_of_input import END_OF_INPUT, end_of_input
+from conveyor_sdk.carrier.end_of_input import END_OF_INPUT, TICK, TICK_PARTITION, end_of_input
 from conveyor_sdk.carrier.frame import Frame, from_records, write_u32
 from conveyor_sdk.carrier.lineage import Origin
 from conveyor_sdk.carrier.progress import CommitMark
@@ -34,7 +34,7 @@ from conveyor_sidecar.core.source.partition import InFlight, Partition, Reading
 from conveyor_sidecar.core.table import InstanceKey, PartitionKey, Pipeline
 
 _OFFSET_BYTES = 8
-_TYPE = END_OF_INPUT.encode()
+_TYPES = END_OF_INPUT.encode(), TICK.encode()
 
 
 class EndOwner(Protocol):
@@ -97,7 +97,8 @@ class EndOfInput:
 
     def update(self, pipeline: Pipeline) -> None:
         """Match the end-of-input partitions to the routing table."""
-        mine = pipeline.partitions_of(self._owner.key)
+        every = pipeline.partitions_of(self._owner.key)
+        mine = {name: one for name, one in every.items() if not name.startswith(TICK_PARTITION)}
         self.is_over = bool(mine) and all(one.finished for one in mine.values())
         for name, partition in list(self._partitions.items()):
             assigned = mine.get(name)
@@ -185,8 +186,7 @@ class EndOfInput:
 
 
 def asks_on(tracked: TrackedFrame, place: int = 0) -> bool:
-    """Return whether a record is an end-of-input record, which others may follow."""
-    return (
-        any(isinstance(ack, Reading) for ack in tracked.acks)
-        and _TYPE in tracked.frame.select([place]).body
+    """Return whether a record is an end-of-input record or a tick, which others may follow."""
+    return any(isinstance(ack, Reading) for ack in tracked.acks) and any(
+        kind in tracked.frame.select([place]).body for kind in _TYPES
     )

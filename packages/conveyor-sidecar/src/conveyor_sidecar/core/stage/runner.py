@@ -52,6 +52,7 @@ from conveyor_sidecar.core.stage.end_of_input import EndOfInput
 from conveyor_sidecar.core.stage.nacks import Nacks
 from conveyor_sidecar.core.stage.response_checks import failures_problem, outputs_problem
 from conveyor_sidecar.core.stage.service_marks import ServiceMarks
+from conveyor_sidecar.core.stage.ticks import Ticks
 from conveyor_sidecar.core.table import Instance, InstanceKey, Pipeline, Stage, StageKind
 
 WAITS_FOR_TABLES = "waits for a service that accepts tables"
@@ -95,6 +96,7 @@ class Runner:
         self.calls = Calls(context, letters, self)
         self.out_edges = OutEdges(context, carrier, letters, self)
         self.end_of_input = EndOfInput(context, commits, self)
+        self.ticks = Ticks(context, commits, self)
         self.given_out = EmittedWatermark()
         self._seen = SeenRecords() if self.stage.kind is StageKind.SINK else None
         self.marks = ServiceMarks(context, self)
@@ -121,6 +123,7 @@ class Runner:
             or self._letters.pending(self.key)
             or self.incoming_lanes.owes_word
             or bool(self.end_of_input.custody.uncommitted or self.end_of_input.custody.ends)
+            or bool(self.ticks.custody.uncommitted)
         )
 
     @property
@@ -142,15 +145,17 @@ class Runner:
 
     @property
     def uncommitted(self) -> int:
-        """The number of acknowledged end-of-input records not known to be committed."""
-        return self.end_of_input.custody.uncommitted
+        """The number of acknowledged end-of-input records and ticks that may be uncommitted."""
+        return self.end_of_input.custody.uncommitted + self.ticks.uncommitted
 
     @property
     def open(self) -> OpenRecords:
-        """The unacknowledged records, both received ones and end-of-input records."""
+        """The unacknowledged records: received ones, end-of-input records and ticks."""
         found = self.incoming_lanes.open_records
         asked = self.end_of_input.custody
         found.add(OpenRecords(asked.records, asked.bytes, asked.since_ms, asked.uncommitted))
+        ticks = self.ticks.custody
+        found.add(OpenRecords(ticks.records, ticks.bytes, ticks.since_ms, self.ticks.uncommitted))
         found.in_hand = self.calls.rows
         found.put_off, found.calls = self.calls.put_off, self.calls.open
         found.call_since_ms = self.calls.since_ms
@@ -172,12 +177,14 @@ class Runner:
         self.leaves = pipeline.gives_up(instance) or (instance.leaving and self._released)
         self.out_edges.update(pipeline)
         self.incoming_lanes.update(pipeline)
+        self.ticks.update(pipeline)
         self.end_of_input.update(pipeline)
         self._context.touch(self)
 
     def close(self, reason: str) -> None:
         """End the assignment and discard all records, which their senders still retain."""
         self.end_of_input.close()
+        self.ticks.close()
         self.nacks.close()
         self.calls.close()
         self.marks.close()
@@ -378,7 +385,9 @@ class Runner:
 
     def settle(self) -> None:
         """Send outputs, start calls, grant credit and send acknowledgements."""
-        self.end_of_input.settle()
+        self.ticks.settle(is_ending=self.end_of_input.is_over or not self.end_of_input.rests)
+        if self.ticks.are_delivered:
+            self.end_of_input.settle()
         self.out_edges.pump()
         self._context.records_first()
         over = self.leaves or self._context.closing
@@ -434,6 +443,7 @@ class Runner:
         part = _part(tracked, again, failures)
         if frame.count:
             self.end_of_input.gave(tracked)
+            self.ticks.gave(tracked)
             if outputs.routes and any(map(is_dead_letter, set(outputs.routes))):
                 self._store_dead_outputs(part or tracked, frame, outputs.routes)
                 frame, outputs = live_outputs(frame, outputs)

@@ -22,6 +22,11 @@ _SECONDS_MIN = -62_000_000_000
 """A time in the year 5. Earlier values are not treated as dates."""
 
 
+def now_us() -> int:
+    """Return the current time in Unix microseconds."""
+    return time.time_ns() // 1_000
+
+
 def event_time_us(body: bytes, lengths: bytes) -> int | None:
     """Return the last record's event time in Unix microseconds, or None if unusable."""
     if not lengths:
@@ -30,15 +35,14 @@ def event_time_us(body: bytes, lengths: bytes) -> int | None:
     if native.COMPILED:
         start, end = native.loops.field(body, len(body) - size, _RECORD_TAG)
         if end and native.loops.place_of(body, start, _EVENT_TIME_TAG) == len(body):
-            return time.time_ns() // 1_000  # The record has no event time; skip decoding it.
+            return now_us()  # The record has no event time; skip decoding it.
     try:
         (record,) = closed_pb2.RecordRun.FromString(body[-size:]).records
     except (DecodeError, ValueError):
         return None
-    now_us = time.time_ns() // 1_000
     if not record.HasField("event_time"):
-        return now_us
+        return now_us()
     moment = record.event_time
     if moment.seconds < _SECONDS_MIN:
         return None
-    return min(now_us, moment.seconds * 1_000_000 + moment.nanos // 1_000)
+    return min(now_us(), moment.seconds * 1_000_000 + moment.nanos // 1_000)

@@ -37,7 +37,7 @@ from conveyor_sidecar.core.events import (
 from conveyor_sidecar.core.table import InstanceKey
 from conveyor_sidecar.discovery import DescribedService, FoundProcess
 from conveyor_sidecar.routing.routing_table import LocalService, RoutingTable
-from conveyor_sidecar.routing.services.event_times import event_time_us
+from conveyor_sidecar.routing.services.event_times import event_time_us, now_us
 from conveyor_sidecar.tracing import batch_span, traceparent_of
 
 logger = logging.getLogger(__name__)
@@ -354,6 +354,7 @@ class PushedSources:
                 traceparent=traceparent_of(span),
                 push=number,
                 event_time_us=event_time_us(batch.body, batch.lengths),
+                read_us=now_us(),
             )
         self._post(event)
 

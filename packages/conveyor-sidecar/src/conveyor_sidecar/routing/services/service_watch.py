@@ -239,6 +239,8 @@ class ServiceWatch:
                 transactional=service.transactional,
                 commit_marks=service.transactional and described.commit_marks,
                 accepts_tables=described.accepts_tables,
+                takes_ticks=described.takes_ticks,
+                advances_when_idle=described.takes_ticks and described.advances_when_idle,
             )
         )
 

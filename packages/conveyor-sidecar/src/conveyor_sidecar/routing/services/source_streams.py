@@ -53,7 +53,7 @@ from conveyor_sidecar.errors import ProtocolError
 from conveyor_sidecar.routing.client_pool import ClientPool, NotPinnedError
 from conveyor_sidecar.routing.routing_table import LocalService, RoutingTable
 from conveyor_sidecar.routing.services.call_failures import Status
-from conveyor_sidecar.routing.services.event_times import event_time_us
+from conveyor_sidecar.routing.services.event_times import event_time_us, now_us
 from conveyor_sidecar.routing.services.gathered_batches import CheckedBatch, GatheredBatches
 from conveyor_sidecar.routing.services.missing_method import lacks_method
 from conveyor_sidecar.routing.services.secrets import (
@@ -474,6 +474,7 @@ class _Stream:
             key_hashes=self._owner._key_hashes(effect.source[0], effect.source[1], batch.body),
             traceparent=traceparent,
             event_time_us=event_time_us(batch.body, batch.lengths),
+            read_us=now_us(),
             rows=batch.rows,
             first_offset=batch.first_offset,
         )
