@@ -18,7 +18,7 @@ from conveyor_sdk.carrier import RECORD_BYTES_MAX, key_hash
 from conveyor_sdk.errors import CodecError
 from conveyor_sdk.tables import ipc
 from conveyor_sdk.tables.json_rows import oversize_row, to_records
-from conveyor_sdk.tables.row_metadata import Columns, column_of, row_keys, row_times
+from conveyor_sdk.tables.row_metadata import Columns, column_of, lost_time, row_keys, row_times
 from conveyor_sdk.wire import record_pb2, tables_pb2
 
 BUCKETS = 24
@@ -69,6 +69,7 @@ def wire_records(
         return []
     if not table.num_columns:
         raise CodecError("the table has rows but no columns; select at least one column")
+    inherited = _with_loss(inherited, "" if columns.event_time else lost_time(table))
     if output not in (tables_pb2.TABLE_OUTPUT_WHOLE, tables_pb2.TABLE_OUTPUT_BY_KEY):
         payloads, others, faults = to_records(table, columns, inherited)
         records = list(map(WireRecord, payloads, others))
@@ -78,6 +79,15 @@ def wire_records(
     is_split = output == tables_pb2.TABLE_OUTPUT_BY_KEY and columns.key
     parts = key_buckets(table, columns.key) if is_split else [(b"", table)]
     return [record for key, part in parts for record in _sliced(part, columns, inherited, key)]
+
+
+def _with_loss(fields: bytes, transform: str) -> bytes:
+    """Set `Record.event_time_lost_by`, which takes the result of `lost_time` to JSON records."""
+    record = record_pb2.Record.FromString(fields)
+    if record.event_time_lost_by == transform:
+        return fields
+    record.event_time_lost_by = transform
+    return record.SerializeToString(deterministic=True)
 
 
 def table_record(

@@ -99,6 +99,7 @@ class Record(_message.Message):
     TABLE_FIELD_NUMBER: _builtins.int
     SKIPPED_ROWS_FIELD_NUMBER: _builtins.int
     ROW_SCHEMA_FIELD_NUMBER: _builtins.int
+    EVENT_TIME_LOST_BY_FIELD_NUMBER: _builtins.int
     payload: _builtins.bytes
     key: _builtins.bytes
     """Keyed edges partition and order records by this key."""
@@ -106,6 +107,10 @@ class Record(_message.Message):
     """A user-defined name for the payload's type."""
     row_schema: _builtins.bytes
     """Only for a dead-lettered row: the serialized Arrow schema that restores its column types."""
+    event_time_lost_by: _builtins.str
+    """Only for a row of a table: the transform that dropped the table's event-time column. If it is
+    set, `event_time` is not the row's own.
+    """
     @_builtins.property
     def headers(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Visible to conditions and masks."""
@@ -133,10 +138,11 @@ class Record(_message.Message):
         table: _tables_pb2.TableInfo | None = ...,
         skipped_rows: _abc.Iterable[_builtins.int] | None = ...,
         row_schema: _builtins.bytes = ...,
+        event_time_lost_by: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["event_time", b"event_time", "table", b"table"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["event_time", b"event_time", "headers", b"headers", "key", b"key", "payload", b"payload", "row_schema", b"row_schema", "skipped_rows", b"skipped_rows", "table", b"table", "type", b"type"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["event_time", b"event_time", "event_time_lost_by", b"event_time_lost_by", "headers", b"headers", "key", b"key", "payload", b"payload", "row_schema", b"row_schema", "skipped_rows", b"skipped_rows", "table", b"table", "type", b"type"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

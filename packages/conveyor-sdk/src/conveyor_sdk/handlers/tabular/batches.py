@@ -27,6 +27,7 @@ from conveyor_sdk.tables.row_metadata import (
     lost_time,
     row_keys,
     row_times,
+    with_lost_time,
 )
 from conveyor_sdk.tables.schemas import conformed
 from conveyor_sdk.wire import record_pb2
@@ -189,7 +190,7 @@ class BatchReader:
                     alike, lambda place: request.payloads[place][:4] == _ARROW_START
                 ):
                     read = self._of_arrow_rows if is_arrow else self._of_records
-                    batches += read(request, records, list(part), errors)
+                    batches += map(_with_loss, read(request, records, list(part), errors))
                 continue
             tables = []
             for place in alike:
@@ -213,7 +214,7 @@ class BatchReader:
             table = record.table
             key = record.key if self._splits_headers and not table.key_column else None
             return record.type, headers, key, table.key_column, table.event_time_column
-        return record.type, headers, record.row_schema
+        return record.type, headers, record.row_schema, record.event_time_lost_by
 
     def _of_arrow_rows(
         self,
@@ -264,6 +265,14 @@ class BatchReader:
         if places:
             rows = np.zeros(len(places), np.int64)
             yield Batch(table, np.array(places), rows, records, widening=widening)
+
+
+def _with_loss(batch: Batch) -> Batch:
+    """Mark the rows of records whose event times an upstream transform has dropped."""
+    transform = batch.first.event_time_lost_by
+    return (
+        replace(batch, received=with_lost_time(batch.received, transform)) if transform else batch
+    )
 
 
 def _restored(payloads: Sequence[bytes], row_schema: bytes) -> pa.Table | None:

@@ -196,6 +196,7 @@ class _Outputs(Work):
                 fields.key = named.key if columns.key else fields.key
                 if named.HasField("event_time"):
                     fields.event_time.CopyFrom(named.event_time)
+                    fields.ClearField("event_time_lost_by")
             outputs.add(place, payload, fields.SerializeToString(deterministic=True))
 
 

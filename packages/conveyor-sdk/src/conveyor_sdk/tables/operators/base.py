@@ -16,7 +16,7 @@ from conveyor_sdk.state.window_kinds import time_of
 from conveyor_sdk.tables.operators.chunks import DUE, ChunkStore, Shelf
 from conveyor_sdk.tables.operators.keys import Integers, Mask
 from conveyor_sdk.tables.operators.outbox import Outbox
-from conveyor_sdk.tables.operators.schemas import check_times, conformed, widened
+from conveyor_sdk.tables.operators.schemas import check_times, conformed, large_integers, widened
 from conveyor_sdk.tables.row_metadata import EVENT_TIME, Columns
 
 BEFORE_ALL = -(2**61)
@@ -95,8 +95,12 @@ class Step:
     def widen(self, name: str, new: pa.Schema, keys: Collection[str]) -> pa.Schema:
         """Widen the schema of the input `name`, and return it; see `widened`."""
         schema = widened(self.schema(name), new, keys)
-        self.store.facts[f"{name} schema"] = b64encode(schema.serialize()).decode()
+        self.keep_schema(name, schema)
         return schema
+
+    def keep_schema(self, name: str, schema: pa.Schema) -> None:
+        """Store the result of `schema`."""
+        self.store.facts[f"{name} schema"] = b64encode(schema.serialize()).decode()
 
     def admit(
         self, name: str, rows: Rows, needed: Iterable[str], keys: Collection[str]
@@ -117,6 +121,9 @@ class Step:
         table = rows.table.select([column for column in needed if column in present])
         schema = self.widen(name, table.schema, keys)
         check_times(table, schema)
+        fact = f"{name} columns with large integers"
+        if large := large_integers(table, schema, self.store.facts.get(fact, [])):
+            self.store.facts[fact] = large
         return conformed(table, schema)
 
     def shelf(self, name: str) -> Shelf:

@@ -32,6 +32,7 @@ def aggregate(
     by: str | Sequence[str] = (),
     time: str | None = None,
     lateness: Duration | None = None,
+    close_when_idle: bool = True,
     schema: pa.Schema | None = None,
     database: Database | None = None,
     **measures: Measure,
@@ -53,6 +54,7 @@ def aggregate(
         by: The key columns. Null is a key like any other, as in `GROUP BY`.
         time: The column that assigns rows to windows. Defaults to the input's event time.
         lateness: How long a window stays open after the watermark has passed its end.
+        close_when_idle: Whether windows also close while the sources are live but silent.
         schema: The schema of the input. If None, that of JSON records is inferred.
         database: Stores the state; see `transform`.
         **measures: The result columns, such as `flights=count()`.
@@ -73,7 +75,13 @@ def aggregate(
             kind = Sliding
         operator, late = kind(window, keys, measures), _lateness(lateness)
     return OperatorTransform(
-        name, operator, time_column=time, lateness=late, database=database, schema=schema
+        name,
+        operator,
+        time_column=time,
+        lateness=late,
+        database=database,
+        schema=schema,
+        close_when_idle=close_when_idle,
     )
 
 
@@ -125,6 +133,7 @@ def join(
     within: Duration | tuple[Duration, Duration],
     how: Literal["inner", "left"] = "inner",
     lateness: Duration | None = None,
+    close_when_idle: bool = True,
     right_schema: pa.Schema | None = None,
     database: Database | None = None,
 ) -> Transform:
@@ -148,6 +157,7 @@ def join(
             ends. A single duration applies in both directions.
         how: With `"left"`, a left row without a match is emitted with nulls when it expires.
         lateness: How far behind the watermark a row may be without being late.
+        close_when_idle: Whether rows also expire while the sources are live but silent.
         right_schema: The right input's columns. Without it, unmatched left rows lack these columns
             until the first right row has arrived.
         database: Stores the state; see `transform`.
@@ -165,7 +175,13 @@ def join(
         (left, right), keys, reach, is_outer=how == "left", right_schema=right_schema
     )
     return OperatorTransform(
-        name, operator, time_column=None, lateness=late, database=database, schema=None
+        name,
+        operator,
+        time_column=None,
+        lateness=late,
+        database=database,
+        schema=None,
+        close_when_idle=close_when_idle,
     )
 
 

@@ -23,6 +23,7 @@ from conveyor_sdk.tables.operators.keys import (
     shared_ids,
     within_reach,
 )
+from conveyor_sdk.tables.operators.schemas import check_times, compared_as, conformed
 from conveyor_sdk.tables.row_metadata import Columns
 
 _LEFT, _RIGHT = "left", "right"
@@ -76,7 +77,7 @@ class IntervalJoin(Operator):
             rows = rows.dated()
             step.store.facts[_TIME_COLUMN] = rows.columns.event_time
         table = step.admit(side, rows, [*rows.table.column_names, *self._on], self._on)
-        step.widen("both", table.select(self._on).schema, self._on)
+        check_times(table.select(self._on), self._key_types(step))
         table = table.append_column(DUE, pa.array(rows.times))
         if (side == _RIGHT or not self._is_outer) and (is_null := has_null(table, self._on)).any():
             table = table.filter(~is_null)
@@ -87,6 +88,9 @@ class IntervalJoin(Operator):
                 self._emit(step, *(pair if side == _LEFT else pair[::-1]))
         step.shelf(side).add(table)
 
+    def _key_types(self, step: Step) -> pa.Schema:
+        return compared_as(step.schema(_LEFT), step.schema(_RIGHT), self._on)
+
     def _matches(
         self, step: Step, side: str, table: pa.Table
     ) -> Iterator[tuple[pa.Table, Integers, Integers, Integers]]:
@@ -96,9 +100,10 @@ class IntervalJoin(Operator):
         low, high = (self._low, self._high) if side == _LEFT else (-self._high, -self._low)
         low_times, high_times = due(table) + low, due(table) + high
         shelf = step.shelf(_RIGHT if side == _LEFT else _LEFT)
+        keys = conformed(table, self._key_types(step))
         for part in _gathered(shelf.between(int(low_times.min()), int(high_times.max()))):
             stored = candidates(part, table, self._on)
-            ids, stored_ids = shared_ids(table, stored, self._on)
+            ids, stored_ids = shared_ids(keys, conformed(stored, keys.schema), self._on)
             yield stored, *within_reach(ids, low_times, high_times, stored_ids, due(stored))
 
     def _emit(self, step: Step, left: pa.Table, right: pa.Table | None) -> None:

@@ -192,7 +192,8 @@ class _Combine(Measure):
         lists = groups.lists(groups.ids[valid], values.drop_null()).to_pylist()
         results = [reduce(self.function, some) if some else None for some in lists]
         try:
-            if pa.types.is_integer(values.type):  # `pa.array` would truncate a float.
+            is_whole = {int, type(None)}.issuperset(map(type, results))
+            if pa.types.is_integer(values.type) and not is_whole:  # `pa.array` would truncate.
                 return [pa.array(results).cast(values.type)]
             return [pa.array(results, values.type)]
         except (pa.ArrowException, OverflowError) as error:

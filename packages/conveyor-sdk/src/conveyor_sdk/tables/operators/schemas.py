@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from conveyor_sdk.errors import Reject
 from conveyor_sdk.tables.json_texts import is_bytes, is_text
@@ -22,6 +23,8 @@ _FAMILIES = (
     is_bytes,
 )
 """Types widen only within one of these. Durations do not, because their sums store no unit."""
+_EXACT_FLOAT = 2**53
+"""A 64-bit float holds every integer up to this one."""
 
 
 def plain(schema: pa.Schema) -> pa.Schema:
@@ -114,6 +117,46 @@ def check_times(table: pa.Table, schema: pa.Schema) -> None:
                     "type that this stage stores; convert the column to one unit in an upstream "
                     "transform"
                 ) from None
+
+
+def large_integers(table: pa.Table, schema: pa.Schema, known: Collection[str]) -> list[str]:
+    """Return the columns that have had an integer that a float would round, including `known`.
+
+    Raises:
+        Reject: Such a column is a floating-point column in `schema`.
+    """
+    large = set(known)
+    for field in plain(table.schema):
+        if field.type in (pa.int64(), pa.uint64()) and field.name not in large:
+            extremes = pc.min_max(table[field.name].cast(field.type)).as_py().values()
+            if any(abs(one or 0) > _EXACT_FLOAT for one in extremes):
+                large.add(field.name)
+    for name in large:
+        if pa.types.is_floating(schema.field(name).type):
+            raise Reject(
+                f"column {name!r} has both floats and integers beyond 2**53, which a float would "
+                "round; convert the column to one type in an upstream transform"
+            )
+    return sorted(large)
+
+
+def compared_as(left: pa.Schema, right: pa.Schema, keys: Collection[str]) -> pa.Schema:
+    """Return the types in which the keys of a join's two sides are compared without rounding.
+
+    Raises:
+        Reject: A key has no such type.
+    """
+    types = {}
+    for key in keys:
+        both = [side.field(key).type if key in side.names else pa.null() for side in (left, right)]
+        types[key] = _wider(*both, is_key=True) or _wider(*map(_as_decimal, both), is_key=True)
+        if types[key] is None:
+            raise Reject(
+                f"key column {key!r} has the type {both[0]} on the left and {both[1]} on the "
+                "right, which cannot be compared exactly; convert one side to the other's type in "
+                "an upstream transform"
+            )
+    return pa.schema(types)
 
 
 def conformed(table: pa.Table, schema: pa.Schema) -> pa.Table:

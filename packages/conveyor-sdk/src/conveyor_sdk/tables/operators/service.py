@@ -31,8 +31,9 @@ from conveyor_sdk.tables.operators.base import AFTER_ALL, BEFORE_ALL, Operator, 
 from conveyor_sdk.tables.operators.chunks import ChunkCache, ChunkStore, from_text, to_text
 from conveyor_sdk.tables.operators.keys import integers
 from conveyor_sdk.tables.operators.outbox import EMITTED_BYTES, Room
+from conveyor_sdk.tables.operators.records import UnparsedReader, parsed
 from conveyor_sdk.tables.row_metadata import Columns, lost_time, row_times
-from conveyor_sdk.wire import tables_pb2
+from conveyor_sdk.wire import info_pb2, tables_pb2
 
 _CHUNKS, _UNFINISHED = "table chunks", "unfinished windows"
 """The names of the operator's states."""
@@ -54,6 +55,7 @@ class OperatorTransform(DatabaseTableTransform):
         lateness: How far the operator stays behind the watermark, in microseconds.
         database: Stores the state; see `transform`.
         schema: The declared schema of the input.
+        close_when_idle: Whether event time advances while the sources are live but silent.
     """
 
     def __init__(
@@ -65,15 +67,26 @@ class OperatorTransform(DatabaseTableTransform):
         lateness: int,
         database: Database | None,
         schema: pa.Schema | None,
+        close_when_idle: bool = False,
     ) -> None:
         self._operator, self._time_column, self._lateness = operator, time_column, lateness
+        self._close_when_idle = close_when_idle
         self._cache = ChunkCache()
         self._room = Room(as_json=False)
         limits, tables = Limits(batch_bytes=_BATCH_BYTES), TableOptions(schema=schema)
         super().__init__(self._handle, Options(name), limits, database, tables)
+        if schema is None:
+            self.reader = UnparsedReader(None, joins_tables=True, splits_headers=False)
         self.at_tick(self._flush)
         if operator.delays_results:
             self.at_end(self._flush)
+
+    async def describe(self) -> info_pb2.ServiceDescription:
+        """Return the service's entry in the `Describe` response."""
+        description = await super().describe()
+        description.takes_ticks = self._operator.delays_results
+        description.advances_when_idle = self._close_when_idle
+        return description
 
     async def answer(
         self, request: TransformRequest, traceparent: str = "", time: CallTime = NO_LIMIT
@@ -84,9 +97,14 @@ class OperatorTransform(DatabaseTableTransform):
 
     def _handle(self, batch: Batch, state: State) -> Iterator[object]:
         step = self._step(state)
-        rows = self._rows(step, batch)
-        if (passed := self._operator.add(step, rows)) is not None:
-            yield Keyed(passed, *self._operator.columns(step, rows))
+        for first, part in parsed(step, batch):
+            try:
+                rows = self._rows(step, part)
+                passed = self._operator.add(step, rows)
+            except Partial as partial:
+                raise Partial({first + row: why for row, why in partial.failures.items()}) from None
+            if passed is not None:
+                yield Keyed(passed, *self._operator.columns(step, rows))
         yield from self._emitted(step, state)
 
     def _flush(self, state: State) -> Iterator[object]:
