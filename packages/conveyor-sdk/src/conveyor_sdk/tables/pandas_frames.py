@@ -102,7 +102,7 @@ def _check_objects(values: Sequence[Any], kind: pa.DataType, name: str) -> None:
 
 def _holds_objects(value: object) -> bool:
     if isinstance(value, np.ndarray):
-        return value.dtype.kind == "O"
+        return bool(value.dtype.kind == "O")
     return isinstance(value, list | tuple | set)
 
 
