@@ -11,7 +11,9 @@ import pyarrow as pa
 import pytest
 
 from conveyor_sdk import source, transform
+from conveyor_sdk.errors import DefinitionError
 from conveyor_sdk.readers import csv_tables
+from conveyor_sdk.tables import deduplicate
 from conveyor_sdk.testing import run_pipeline
 
 ROWS = pa.table({"at": [datetime(2024, 7, 1, tzinfo=UTC)] * 2, "n": [1, 2]})
@@ -82,3 +84,8 @@ def test_rows_without_columns_are_not_filtered(emptied: Callable[[pa.Table], obj
     [letter] = run.dead_letters
     assert letter.reason.startswith("stage project: the table has rows but no columns")
     assert run.filtered == 0
+
+
+def test_an_operator_with_an_empty_schema_is_named() -> None:
+    with pytest.raises(DefinitionError, match=r"^transform unique: schema= has no columns"):
+        deduplicate("unique", by=["n"], within="1h", schema=pa.schema([]))

@@ -12,7 +12,7 @@ import pyarrow as pa
 
 from conveyor_sdk.carrier.end_of_input import HIGHEST_WATERMARK_US
 from conveyor_sdk.destinations.database import Database
-from conveyor_sdk.errors import Partial, Reject
+from conveyor_sdk.errors import DefinitionError, Partial, Reject
 from conveyor_sdk.handlers.calls.call_time import NO_LIMIT, CallTime
 from conveyor_sdk.handlers.calls.called_service import Limits
 from conveyor_sdk.handlers.calls.record_requests import TransformRequest
@@ -87,6 +87,10 @@ class OperatorTransform(DatabaseTableTransform):
         description.takes_ticks = self._operator.delays_results
         description.advances_when_idle = self._close_when_idle
         return description
+
+    def refused(self, why: str) -> DefinitionError:
+        """Name the stage, because the handler is not the user's code."""
+        return DefinitionError(f"transform {self.name}: {why}")
 
     async def answer(
         self, request: TransformRequest, traceparent: str = "", time: CallTime = NO_LIMIT
