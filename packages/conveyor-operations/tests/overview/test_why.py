@@ -181,7 +181,11 @@ def test_an_edge_that_loses_records_is_told() -> None:
     found = explain(status)
     assert (found.culprit, found.evidence) == (
         "read->parse",
-        ("2 records missing, 0 surplus; they are redelivered",),
+        (
+            "2 records missing, 0 surplus; they are redelivered",
+            "if the edge carries tables, upgrade the consumer's sidecar: releases before 0.3.0 "
+            "cannot acknowledge them",
+        ),
     )
 
 

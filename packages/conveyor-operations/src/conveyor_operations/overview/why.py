@@ -344,6 +344,8 @@ def _findings(status: PipelineStatusResponse) -> Iterator[Cause]:
             (
                 f"{counted(count(span.missing), 'record')} missing, "
                 f"{count(span.surplus)} surplus; they are redelivered",
+                "if the edge carries tables, upgrade the consumer's sidecar: releases before 0.3.0 "
+                "cannot acknowledge them",
             ),
         )
 
@@ -446,6 +448,8 @@ def _tables(stage: StageStatus) -> Cause | None:
         (
             "run a version of the service that accepts tables; to replace it with one that takes "
             "single records, first drain the pipeline with `conveyor pause`",
+            "if this version does accept tables, its Describe call fails: the sidecar logs that "
+            "and retries it, so look for the cause in the service's log",
             *_held(stage),
         ),
         blocks=True,
