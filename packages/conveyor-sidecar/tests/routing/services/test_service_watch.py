@@ -11,9 +11,11 @@ import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from conveyor_registry.model import ServiceKind
+from conveyor_sdk.wire import info_pb2, info_pb2_grpc
 from conveyor_sidecar.core.events import Event, ServiceUp
 from conveyor_sidecar.routing.client_pool import ClientPool
 from conveyor_sidecar.routing.routing_table import LocalService
+from conveyor_sidecar.routing.services import service_watch
 from conveyor_sidecar.routing.services.service_connections import ServiceConnections
 from conveyor_sidecar.routing.services.service_watch import ServiceWatch
 from conveyor_sidecar.routing.services.static_endpoints import StaticEndpoint
@@ -77,6 +79,34 @@ async def test_a_server_that_responds_to_any_method_comes_up(serve, is_static: b
         watch.update({service.service_id: service})
         async with asyncio.timeout(10):
             assert isinstance(await events.get(), ServiceUp)
+    finally:
+        await watch.close()
+        await pool.close()
+
+
+@pytest.mark.asyncio
+async def test_a_failed_describe_is_retried_so_that_tables_stop_waiting(serve, monkeypatch) -> None:
+    monkeypatch.setattr(service_watch, "_HEALTH_AGAIN_S", 0.01)
+    events, works = asyncio.Queue[Event](), asyncio.Event()
+
+    class Info(info_pb2_grpc.ServiceInfoServicer):
+        async def Describe(self, request, context):
+            if not works.is_set():
+                await context.abort(grpc.StatusCode.INTERNAL, "not now")
+            own = info_pb2.ServiceDescription(name="k", accepts_tables=True)
+            return info_pb2.DescribeResponse(services=[own])
+
+    add = info_pb2_grpc.add_ServiceInfoServicer_to_server
+    port = await serve(None, add=lambda server: add(Info(), server))
+    pool = ClientPool(keepalive_ms=None)
+    watch = ServiceWatch(pool, events.put_nowait, ServiceConnections(pool, None))
+    service = LocalService("me/k", f"127.0.0.1:{port}", "k", ServiceKind.SINK)
+    try:
+        watch.update({service.service_id: service})
+        async with asyncio.timeout(30):
+            assert not (await events.get()).accepts_tables
+            works.set()
+            assert (await events.get()).accepts_tables
     finally:
         await watch.close()
         await pool.close()

@@ -189,8 +189,32 @@ class ServiceWatch:
     async def _follow_health(self, service: LocalService, channel: grpc.aio.Channel) -> None:
         """Follow the process's health status, or assume that it is up if it reports none."""
         await self._lines.open(service.endpoint)
-        if service.kind in (ServiceKind.TRANSFORM, ServiceKind.SINK):
-            self._described[service.service_id] = await _description(service, channel)
+        async with asyncio.TaskGroup() as tasks:
+            is_called = service.kind in (ServiceKind.TRANSFORM, ServiceKind.SINK)
+            if is_called and not await self._describe(service, channel):
+                tasks.create_task(self._describe_again(service, channel))
+            await self._hear_all_health(service, channel)
+
+    async def _describe(self, service: LocalService, channel: grpc.aio.Channel) -> bool:
+        """Store the process's description. Return False if it must be requested again."""
+        found = await _description(service, channel)
+        self._described[service.service_id] = found or info_pb2.ServiceDescription()
+        return found is not None
+
+    async def _describe_again(self, service: LocalService, channel: grpc.aio.Channel) -> None:
+        """Retry a failed `Describe`. Records flow in the meantime, but tables wait."""
+        logger.warning(
+            "service %s at %s failed the Describe call; it receives no tables until that succeeds",
+            service.name,
+            service.endpoint,
+        )
+        await asyncio.sleep(_HEALTH_AGAIN_S)
+        while not await self._describe(service, channel):  # noqa: ASYNC110 - polls a server
+            await asyncio.sleep(_HEALTH_AGAIN_S)
+        if service.service_id in self._up:
+            self._post_up(service)
+
+    async def _hear_all_health(self, service: LocalService, channel: grpc.aio.Channel) -> None:
         said = True
         while said:
             said = await self._hear_health(service, channel)
@@ -228,6 +252,9 @@ class ServiceWatch:
             return
         self._up.add(service.service_id)
         logger.info("service %s at %s is up", service.name, service.endpoint)
+        self._post_up(service)
+
+    def _post_up(self, service: LocalService) -> None:
         described = self._described.get(service.service_id) or info_pb2.ServiceDescription()
         self._post(
             ServiceUp(
@@ -252,20 +279,25 @@ class ServiceWatch:
 
 async def _description(
     service: LocalService, channel: grpc.aio.Channel
-) -> info_pb2.ServiceDescription:
+) -> info_pb2.ServiceDescription | None:
     """Ask the connected process whether it supports commit marks and tables.
 
     The routing table cannot tell, because it may still describe an earlier process. A process that
     does not respond in time is asked again, or its tables would wait forever. A static endpoint
     is not, because it need not implement `Describe`. Without a description, a process is assumed to
     support neither; every transactional service understands the older marks.
+
+    Returns:
+        The description, or None if the call failed and may succeed later.
     """
     while True:
         try:
             described = await describe(channel)
         except grpc.aio.AioRpcError as error:
-            if error.code() is not grpc.StatusCode.DEADLINE_EXCEEDED or service.static:
+            if service.static or error.code() is grpc.StatusCode.UNIMPLEMENTED:
                 return info_pb2.ServiceDescription()
+            if error.code() is not grpc.StatusCode.DEADLINE_EXCEEDED:
+                return None
             await asyncio.sleep(_HEALTH_AGAIN_S)
         else:
             # gRPC returns None for a response that it cannot parse.
