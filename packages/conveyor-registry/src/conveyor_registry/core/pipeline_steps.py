@@ -147,8 +147,7 @@ class PipelineSteps:
         ends = EndsOfInput(
             self._state, of, pipeline, placement, completed=read, leaving=self._leaving
         )
-        is_read = bool(sources) and len(read) == len(sources) and ends.are_over
-        if is_read and self._record.pipeline_id not in seen.redriven:
+        if sources and len(read) == len(sources) and ends.are_over and of not in seen.redriven:
             self._revoke_all()
             self._phase(PipelinePhase.COMPLETED, "every partition of every source is finished")
             return
