@@ -38,7 +38,7 @@ def matching(
 ) -> dict[str, pa.Array] | None:
     """Return `plain` arrays in the types of their columns, or None if any of them needs CSV."""
     if pgpq is None:
-        return None
+        return None  # type: ignore[unreachable]
     matched = {}
     for name, array in arrays.items():
         kind = _TYPES.get(columns[name].type)
