@@ -46,7 +46,7 @@ class Transaction(ABC):
 
     connection: Any
     is_alone = False
-    """Whether the transaction excludes all other writers until it ends."""
+    """Whether the transaction excludes all other writers, or cannot commit after one of them."""
     history_max = 1_000
     """The maximum number of runs that one source partition retains for redrives. The default suits
     a destination that rewrites all runs with each commit.

@@ -14,7 +14,9 @@ from conveyor_sdk.destinations.deduplication.written_runs import (
     merged,
     neighbourhoods,
     runs_of,
+    runs_touching,
     unwritten,
+    without,
 )
 
 BASES = (1 << 100, (1 << 100) + (1 << 70), (1 << 126) - 1)
@@ -85,3 +87,18 @@ def test_marks_leave_one_run_of_a_partition() -> None:
         assert len(written.write(lineages, [BASES[0] + offset])) == len(lineages)
     written.write([], [BASES[0] + 100_000])
     assert written.runs == {BASES[0] - REACH: BASES[0] + 100_000}
+
+
+@given(offsets, offsets)
+def test_without_is_the_difference_of_two_sets(kept: list[int], removed: list[int]) -> None:
+    assert without(runs_of(kept), runs_of(removed)) == runs_of([*set(kept) - set(removed)])
+
+
+@given(offsets, st.lists(st.tuples(st.integers(0, 60), st.integers(0, 9)), max_size=4))
+def test_touching_runs_include_the_adjacent_ones(
+    stored: list[int], ranges: list[tuple[int, int]]
+) -> None:
+    runs, areas = runs_of(stored), [Run(first, first + length) for first, length in ranges]
+    assert runs_touching(runs, areas) == [
+        run for run in runs if any(run.next >= first and run.first <= end for first, end in areas)
+    ]

@@ -43,6 +43,7 @@ from conveyor_sdk.destinations.deduplication.written_runs import (
 _SLOT = 1 << 66
 """Slots are far enough apart that a query around one slot never reaches the next."""
 _WIDTH = 1 << 64
+_OFFSETS = Run(0, REACH)
 _RUN_BYTES = 1024
 """For the size of the history, a run counts as much as this many bytes of retained outputs."""
 _CURSOR, _SIZE, _PATHS, _COMPLETE, _RETAINED_PATHS = range(5)
@@ -103,11 +104,11 @@ class PartitionHistory:
 
     def in_flight(self, paths: Iterable[int]) -> list[Run]:
         """Return the ID ranges that hold the runs in flight of these paths."""
-        return [shifted(Run(0, REACH), first_id(self.origin, path)) for path in paths]
+        return [shifted(_OFFSETS, first_id(self.origin, path)) for path in paths]
 
     def track(self, path: int) -> None:
         """Record that a path has runs in flight."""
-        self._runs.add([_single(self._slot(_PATHS).first + path)])
+        self._runs.add([self._path_member(path)])
         if self.origin.term:
             self._runs.add([_single(self._terms + self.origin.term)])
 
@@ -151,10 +152,12 @@ class PartitionHistory:
         busy = set(written_paths)
         for path in self.paths:
             first = first_id(self.origin, path)
-            runs = self._runs.within(shifted(Run(0, REACH), first))
-            exact = clipped(_exact(runs, first), shifted(passed, first))
-            retained = without(exact, [shifted(run, first) for run in complete])
-            size = outputs.retain(shifted(passed, first), retained)
+            runs, area = self._runs.within(shifted(_OFFSETS, first)), shifted(passed, first)
+            retained: list[Run] = []
+            if complete != [passed]:
+                exact = clipped(_exact(runs, first), area)
+                retained = without(exact, [shifted(run, first) for run in complete])
+            size = outputs.retain(area, retained)
             if size is None:
                 self._horizon = end
             elif runs and runs[0].first < first:  # An `ended` mark has left no exact runs.
@@ -165,7 +168,7 @@ class PartitionHistory:
                 self._growth += size + len(retained) * _RUN_BYTES
             self._runs.remove(Run(first - REACH, first + end))
             if path not in busy and not (runs and runs[-1].next > first + end):
-                self._runs.remove(_single(self._slot(_PATHS).first + path))
+                self._runs.remove(self._path_member(path))
         ranges = union([cursor, *complete])
         latest = ranges.pop() if ranges and ranges[-1].next == end else Run(end, end)
         self._set_counter(_CURSOR, latest)
@@ -199,7 +202,7 @@ class PartitionHistory:
         self._runs.load([self._slot(_RETAINED_PATHS)])
         paths = _members(self._runs, self._slot(_RETAINED_PATHS))
         firsts = [first_id(self.origin, path) for path in paths]
-        areas = [shifted(Run(0, REACH), first + _SLOT) for first in firsts]
+        areas = [shifted(_OFFSETS, first + _SLOT) for first in firsts]
         self._runs.load([*areas, self._slot(_COMPLETE)])
         ends = sorted(
             run.next - area.first
@@ -214,6 +217,10 @@ class PartitionHistory:
             if not self._runs.within(Run(area.first + dropped.next, area.next)):
                 self._runs.remove(_single(self._slot(_RETAINED_PATHS).first + path))
         return max(dropped.next, self.forgotten_below)
+
+    def _path_member(self, path: int) -> Run:
+        """Return the run that lists a path among those with runs in flight."""
+        return _single(self._start + _PATHS * _SLOT + path)
 
     def _slot(self, number: int) -> Run:
         first = self._start + number * _SLOT

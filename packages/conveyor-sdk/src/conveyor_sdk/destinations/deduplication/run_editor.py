@@ -36,7 +36,7 @@ class RunEditor:
         """Read the runs that overlap or touch these ranges, before querying or editing them."""
         if areas:
             found = self._transaction.touching(self._stage, areas)
-            self.loaded = sorted({*self.loaded, *found})
+            self.loaded = sorted(dict.fromkeys([*self.loaded, *found]))  # Merges two sorted lists.
 
     def within(self, area: Run) -> Sequence[Run]:
         """Return the loaded runs that overlap a range, whole."""

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from operator import itemgetter
 from typing import NamedTuple
 
@@ -28,6 +29,11 @@ class Run(NamedTuple):
 
     first: int
     next: int
+
+
+_run = partial(tuple.__new__, Run)
+"""Makes a `Run` of a pair in half the constructor's time. A call may have hundreds of paths."""
+_next = itemgetter(1)
 
 
 class Changes(NamedTuple):
@@ -68,7 +74,7 @@ def runs_of(lineages: Sequence[int]) -> list[Run]:
             following += 1
         elif lineage > following:
             if first >= 0:
-                runs.append(Run(first, following))
+                runs.append(_run((first, following)))
             first, following = lineage, lineage + 1
     if first >= 0:
         runs.append(Run(first, following))
@@ -83,7 +89,7 @@ def spans(lineages: Sequence[int]) -> list[Run]:
     ordered, start = sorted(lineages), 0
     while start < len(ordered):
         end = bisect_left(ordered, ordered[start] + REACH, start)
-        found.append(Run(ordered[start], ordered[end - 1] + 1))
+        found.append(_run((ordered[start], ordered[end - 1] + 1)))
         start = end
     return found
 
@@ -95,7 +101,7 @@ def neighbourhoods(lineages: Sequence[int]) -> Iterator[Run]:
 
 def shifted(run: Run, by: int) -> Run:
     """Return a run with `by` added to both bounds."""
-    return Run(run.first + by, run.next + by)
+    return _run((run.first + by, run.next + by))
 
 
 def union(runs: Iterable[Run]) -> list[Run]:
@@ -111,7 +117,7 @@ def union(runs: Iterable[Run]) -> list[Run]:
 
 def overlapping(runs: Sequence[Run], area: Run) -> Sequence[Run]:
     """Return the runs that overlap a range, whole."""
-    start = bisect_right(runs, area.first, key=itemgetter(1))
+    start = bisect_right(runs, area.first, key=_next)
     return runs[start : bisect_left(runs, (area.next,), start)]
 
 
@@ -124,14 +130,17 @@ def clipped(runs: Sequence[Run], area: Run) -> list[Run]:
 def without(runs: Sequence[Run], areas: Sequence[Run]) -> list[Run]:
     """Return the parts of runs that are outside of some ranges."""
     left: list[Run] = []
+    count = len(areas)
     for run in runs:
-        first = run.first
-        for area in overlapping(areas, run):
+        first, end = run
+        at = bisect_right(areas, first, key=_next)
+        while at < count and (area := areas[at]).first < end:
             if first < area.first:
                 left.append(Run(first, area.first))
             first = area.next
-        if first < run.next:
-            left.append(Run(first, run.next))
+            at += 1
+        if first < end:
+            left.append(run if first == run.first else Run(first, end))
     return left
 
 
@@ -190,7 +199,18 @@ def changed(recorded: Sequence[Run], changes: Changes) -> list[Run]:
     for first in changes.gone:
         del runs[first]
     runs.update([*changes.longer, *changes.new])
-    return [Run(*run) for run in sorted(runs.items())]
+    return list(map(_run, sorted(runs.items())))
+
+
+def runs_touching(recorded: Sequence[Run], areas: Iterable[Run]) -> list[Run]:
+    """Return the runs that overlap or touch any of several ranges, which may be in any order."""
+    firsts, ends = [run.first for run in recorded], [run.next for run in recorded]
+    places: set[int] = set()
+    for first, end in areas:
+        start = bisect_left(ends, first)
+        if start < len(firsts) and firsts[start] <= end:
+            places.update(range(start, bisect_right(firsts, end, start)))
+    return [recorded[place] for place in sorted(places)]
 
 
 def runs_within(recorded: Sequence[Run], area: Run) -> Sequence[Run]:

@@ -25,7 +25,13 @@ from pathlib import Path
 
 from conveyor_sdk.destinations.database import Database, Transaction
 from conveyor_sdk.destinations.database_name import NAME_STAGE
-from conveyor_sdk.destinations.deduplication.written_runs import Changes, Run, changed, runs_within
+from conveyor_sdk.destinations.deduplication.written_runs import (
+    Changes,
+    Run,
+    changed,
+    runs_touching,
+    runs_within,
+)
 from conveyor_sdk.destinations.objects.columns import Columns, StoredColumns
 from conveyor_sdk.destinations.objects.directory import ObjectFolder
 from conveyor_sdk.destinations.objects.manifest import MANIFEST, NO_COMMIT, OWN, Manifest
@@ -181,6 +187,7 @@ class ObjectTransaction(Transaction):
     """
 
     connection: Objects
+    is_alone = True
 
     def __init__(self, manifest: Manifest, objects: Objects) -> None:
         self.connection = objects
@@ -195,6 +202,10 @@ class ObjectTransaction(Transaction):
     def recorded(self, stage: str, within: Run) -> Sequence[Run]:
         """See `Transaction`."""
         return runs_within(self._runs(stage), within)
+
+    def touching(self, stage: str, areas: Sequence[Run]) -> Sequence[Run]:
+        """See `Transaction`."""
+        return runs_touching(self._runs(stage), areas)
 
     def record(self, stage: str, changes: Changes) -> None:
         """See `Transaction`."""
