@@ -12,6 +12,14 @@ Copier = Callable[[Any], Any]
 """Returns a value as it would read back from its JSON, or None if that is not certain."""
 
 
+def integer_format(hint: Any) -> str:
+    """Return the `%` format that writes a tuple of integers as JSON; empty for any other type."""
+    items = typing.get_args(hint)
+    if typing.get_origin(hint) is tuple and set(items) == {int}:
+        return f"[{','.join(['%d'] * len(items))}]"
+    return ""
+
+
 def copier_for(hint: Any) -> Copier | None:
     """Return the copier for a flat tuple, list or dictionary type, or None for any other type."""
     kind, items = typing.get_origin(hint) or hint, typing.get_args(hint)

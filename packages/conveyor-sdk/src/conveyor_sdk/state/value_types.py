@@ -17,7 +17,7 @@ from uuid import UUID
 from conveyor_sdk.errors import Reject, text_of
 from conveyor_sdk.state.advice import is_issued, warn_once
 from conveyor_sdk.state.backends.state_text import changed_type, key_of, value_of
-from conveyor_sdk.state.plain_values import copier_for
+from conveyor_sdk.state.plain_values import copier_for, integer_format
 from conveyor_sdk.values import json_text
 from conveyor_sdk.values.json_forms import depicted, fault_in, kind_name, with_article
 from conveyor_sdk.values.typed_values import is_supported, maker_for
@@ -94,6 +94,7 @@ class DeclaredType(ValueType):
         self._make = maker_for(hint) or (lambda stored: stored)
         self._exact = hint if hint in _EXACT else None
         self._copy = copier_for(hint)
+        self._format = integer_format(hint)
         self._recent: dict[str, object] = {}
         """Immutable values by their text, because the next record often reads what one wrote."""
 
@@ -103,6 +104,18 @@ class DeclaredType(ValueType):
 
     def stored(self, value: object) -> tuple[str, Any]:
         """See `ValueType`."""
+        if self._format and type(value) is tuple:
+            for item in value:
+                if type(item) is not int:
+                    break
+            else:
+                try:
+                    text = self._format % value
+                except (TypeError, ValueError):  # It has another length, or too many digits.
+                    pass
+                else:
+                    self._remember(text, value)
+                    return text, value
         try:
             text = str(value) if type(value) is int else json_text.dumps(value).decode()
         except (TypeError, ValueError, RecursionError) as error:
@@ -110,10 +123,8 @@ class DeclaredType(ValueType):
         if value is None or type(value) is self._exact:
             return text, value
         if self._copy is not None and (back := self._copy(value)) is not None:
-            if back is value and len(text) <= _RECENT_CHARACTERS_MAX:
-                if len(self._recent) >= _RECENT_MAX:
-                    self._recent.clear()
-                self._recent[text] = back
+            if back is value:
+                self._remember(text, value)
             return text, back
         try:
             back = self._make(value_of(text))
@@ -139,6 +150,12 @@ class DeclaredType(ValueType):
     def parsed(self, text: str, key: str) -> Any:
         """See `ValueType`."""
         return self._recent.get(text) or self.read(value_of(text), key)
+
+    def _remember(self, text: str, value: object) -> None:
+        if len(text) <= _RECENT_CHARACTERS_MAX:
+            if len(self._recent) >= _RECENT_MAX:
+                self._recent.clear()
+            self._recent[text] = value
 
     def _rejected(self, value: object, why: str) -> Reject:
         return Reject(

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from conveyor_sdk import Record, transform
+from conveyor_sdk import Record, Reject, transform
 from conveyor_sdk.carrier import native
 from conveyor_sdk.clock import TICK
 from conveyor_sdk.destinations import SqliteDatabase
@@ -66,7 +66,7 @@ def outcome(function: Callable[..., object], *arguments: object) -> str:
 @pytest.mark.parametrize("hint", HINTS, ids=str)
 def test_a_typed_value_is_stored_and_read_as_after_a_round_trip(hint: Any) -> None:
     chance, fast, slow = random.Random(str(hint)), DeclaredType("x", hint), DeclaredType("x", hint)
-    slow._copy = None
+    slow._copy, slow._format = None, ""
     kinds = [one for one in getattr(hint, "__args__", ()) if one in ITEMS] or [int, str]
     for _ in range(400):
         types = [one if chance.random() < 0.8 else chance.choice([*ITEMS]) for one in kinds]
@@ -78,6 +78,11 @@ def test_a_typed_value_is_stored_and_read_as_after_a_round_trip(hint: Any) -> No
             text, back = fast.stored(value)
             assert repr(fast.parsed(text, "1")) == repr(slow.read(value_of(text), "1"))
             assert isinstance(back, tuple) or back is not value
+
+
+def test_a_tuple_with_too_many_digits_is_rejected() -> None:
+    with pytest.raises(Reject, match="cannot store"):
+        DeclaredType("x", tuple[int, int]).stored((1, 10**5_000))
 
 
 def test_a_fixed_tuple_converts_each_item_as_its_own_type_does() -> None:
