@@ -191,16 +191,13 @@ class PartitionStream:
         async with aclosing(self._source.open(self.name, resume, context)) as generator:
             async for yielded in generator:
                 item = yielded
-                if (
-                    type(item) is tuple
-                    and len(item) == 2
-                    and type(item[0]) is dict
-                    and not has_columns
-                ):
-                    item = (with_payload(item[0]), item[1])
-                taken = run.take(item) if is_direct else NOT_TAKEN
-                if taken == NOT_TAKEN and is_direct:
-                    taken = take_record(run, item)
+                kind = type(item[0]) if type(item) is tuple and len(item) == 2 else None
+                if kind is dict and not has_columns:
+                    item = (with_payload(item[0]), item[1])  # type: ignore[index]
+                if not is_direct:
+                    taken = NOT_TAKEN
+                else:
+                    taken = take_record(run, item) if kind is Record else run.take(item)
                 if taken == TAKEN:
                     continue
                 if taken == NOT_TAKEN and not self._take(item):
