@@ -204,12 +204,12 @@ def changed(recorded: Sequence[Run], changes: Changes) -> list[Run]:
 
 def runs_touching(recorded: Sequence[Run], areas: Iterable[Run]) -> list[Run]:
     """Return the runs that overlap or touch any of several ranges, which may be in any order."""
-    firsts, ends = [run.first for run in recorded], [run.next for run in recorded]
     places: set[int] = set()
     for first, end in areas:
-        start = bisect_left(ends, first)
-        if start < len(firsts) and firsts[start] <= end:
-            places.update(range(start, bisect_right(firsts, end, start)))
+        at = bisect_left(recorded, first, key=_next)
+        while at < len(recorded) and recorded[at].first <= end:
+            places.add(at)
+            at += 1
     return [recorded[place] for place in sorted(places)]
 
 
