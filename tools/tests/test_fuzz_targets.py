@@ -4,14 +4,14 @@ import random
 import types
 
 import pytest
-from harness.fuzzing import csv_files, http2_frames, protobuf_loops
+from harness.fuzzing import csv_files, http2_frames, protobuf_loops, record_metadata
 
-from conveyor_sdk.carrier import payloads
+from conveyor_sdk.carrier import payloads, record_fields
 from conveyor_sdk.readers.csv.reader import CsvReader
 from conveyor_sidecar.http2.connection import Connection
 
 
-@pytest.mark.parametrize("target", [csv_files, http2_frames, protobuf_loops])
+@pytest.mark.parametrize("target", [csv_files, http2_frames, protobuf_loops, record_metadata])
 def test_seeds_and_their_mutations_pass(target):
     chance = random.Random(1)
     for seed in target.SEEDS:
@@ -46,3 +46,9 @@ def test_a_compiled_loop_that_differs_from_its_source_is_detected(monkeypatch):
     faulty = types.SimpleNamespace(cut_payloads=lambda *_: ([], []))
     monkeypatch.setitem(protobuf_loops.COMPILED, payloads, faulty)
     assert_detected(protobuf_loops)
+
+
+def test_a_metadata_parser_that_differs_from_protobuf_is_detected(monkeypatch):
+    monkeypatch.setitem(record_metadata.COMPILED, record_fields, record_fields)
+    monkeypatch.setattr(record_fields, "_part", lambda *_: b"")
+    assert_detected(record_metadata)

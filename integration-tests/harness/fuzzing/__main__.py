@@ -21,7 +21,9 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
 OUTPUT = ROOT / "build" / "fuzzing"
-TARGETS = ("http2_frames", "protobuf_loops", "csv_files")
+TARGETS = ("http2_frames", "protobuf_loops", "record_metadata", "csv_files")
+SANITIZED = {"protobuf_loops", "record_metadata"}
+"""The targets that run compiled code."""
 INSTRUMENTED = ["conveyor_sdk", "conveyor_sidecar"]
 INPUT_SECONDS_MAX = 2.0
 LIMITS = ("-max_len=16384", "-len_control=20", "-rss_limit_mb=1024", "-timeout=120")
@@ -56,8 +58,9 @@ def fuzz(name: str, minutes: float, replay: Path | None) -> None:
 
     with atheris.instrument_imports(include=INSTRUMENTED, enable_loader_override=False):
         target = importlib.import_module(f"harness.fuzzing.{name}")
-    if name == "protobuf_loops":
-        assert Path(target.native.loops.__file__).match("sanitized/*/*/*.so")
+    if name in SANITIZED:
+        for module in target.COMPILED.values():
+            assert Path(module.__file__).match("sanitized/*/*/*.so")
     logging.disable()
     corpus = OUTPUT / name
     corpus.mkdir(parents=True, exist_ok=True)
@@ -95,12 +98,14 @@ def main() -> int:
     if given.in_process:
         fuzz(given.targets[0], given.minutes, given.replay)
     options = [f"--minutes={given.minutes}", *([f"--replay={given.replay}"] * bool(given.replay))]
+    names = given.targets or TARGETS
+    sanitized = sanitized_environment() if SANITIZED.intersection(names) else {}
     processes = {
         name: subprocess.Popen(
             [sys.executable, "-m", "harness.fuzzing", "--in-process", name, *options],
-            env=os.environ | (sanitized_environment() if name == "protobuf_loops" else {}),
+            env=os.environ | (sanitized if name in SANITIZED else {}),
         )
-        for name in given.targets or TARGETS
+        for name in names
     }
     failed = [name for name, process in processes.items() if process.wait()]
     for name in failed:
