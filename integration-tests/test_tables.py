@@ -220,3 +220,24 @@ async def test_a_table_whose_rows_all_fail_counts_as_its_rows(tmp_path: Path) ->
         (tmp_path / "fixed").touch()
         await running.tells("1800 of 1800 redriven", "dlq", "redrive", "broken")
         assert await tables.offsets("broken") == KEPT
+
+
+@pytest.mark.long
+async def test_a_table_that_crashes_its_service_is_redriven(tmp_path: Path) -> None:
+    async with started(tmp_path) as tables:
+        running, process = tables.running, tables.running.cluster.processes["transforms"]
+        stage = {"config": {"fault": "crash"}}
+        await tables.apply("stuck", ("tables", "frames", "table-sink"), transform=stage)
+
+        async def is_dead_lettered() -> bool:
+            if not process.running:
+                process.start()
+            status = await running.admin.pipeline_status("stuck")
+            return process.running and any(one.total.dead_lettered for one in status.stages)
+
+        await wait_until(is_dead_lettered, "the table's dead letter", timeout_seconds=90)
+        assert set(await tables.offsets("stuck")).isdisjoint(range(400, 800))
+
+        (tmp_path / "fixed").touch()
+        await running.tells("redriven", "dlq", "redrive", "stuck")
+        assert await tables.offsets("stuck") == KEPT

@@ -41,6 +41,8 @@ def check(offsets: list[int], ctx: Context) -> None:
     fault = ctx.config.get("fault")
     is_bad = fault == "all" or (fault and BAD_OFFSET in offsets)
     if is_bad and not (DIRECTORY / "fixed").exists():
+        if fault == "crash":
+            os._exit(1)
         raise (ValueError if fault == "raise" else Reject)(f"offset {BAD_OFFSET} is not welcome")
 
 
