@@ -22,8 +22,11 @@ from .handlers.transforms import Transform
 from .push_client import PushClient
 from .push_outcome import PushOutcome
 from .record import Record
+from .source_events import Advance, Backlog, Unreadable
 
 __all__ = [
+    "Advance",
+    "Backlog",
     "Busy",
     "CodecError",
     "Context",
@@ -43,6 +46,7 @@ __all__ = [
     "Sink",
     "Source",
     "Transform",
+    "Unreadable",
     "lookup",
     "run",
     "serve",

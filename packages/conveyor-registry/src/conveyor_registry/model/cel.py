@@ -44,7 +44,7 @@ def compile_cel(text: str) -> Callable[[bytes, str, int, Mapping[str, str]], boo
     try:
         expression = environment.compile(text)
     except RuntimeError as error:
-        raise _mistake(text, str(error)) from error
+        raise cel_mistake(text, str(error)) from error
     if expression.return_type() != boolean:
         raise CelMistake("the expression must evaluate to true or false")
 
@@ -66,17 +66,22 @@ def _environment() -> tuple[Any, Any]:
         from cel_expr_python import cel  # noqa: PLC0415 - optional dependency
     except ImportError as error:
         raise CelMistake(MISSING) from error
+    return cel.NewEnv(variables=record_variables(cel)), cel.Type.BOOL
+
+
+def record_variables(cel: Any) -> dict[str, Any]:
+    """Return the types of the `record.*` variables, given the CEL library's module."""
     text = cel.Type.STRING
-    variables = {
+    return {
         "record.key": text,
         "record.type": text,
         "record.event_time": cel.Type.INT,
         "record.headers": cel.Type.Map(text, text),
     }
-    return cel.NewEnv(variables=variables), cel.Type.BOOL
 
 
-def _mistake(text: str, said: str) -> CelMistake:
+def cel_mistake(text: str, said: str) -> CelMistake:
+    """Convert the compiler's message about an expression."""
     found = _WHERE.search(said)
     if found is None:
         return CelMistake(said.splitlines()[0])

@@ -61,9 +61,17 @@ class Options:
 
 
 class Service:
-    """A declared service. Calling it calls the handler directly, which is useful in tests."""
+    """A declared service. Calling it calls the handler directly, which is useful in tests.
+
+    Attributes:
+        needs_order: Set it to make the stage wait unless its edges preserve the order of each key.
+        needs_stable_offsets: Set it to make the stage wait unless every upstream source has stable
+            offsets.
+    """
 
     kind: info_pb2.Kind.ValueType
+    needs_order = False
+    needs_stable_offsets = False
 
     def __init__(self, function: Callable[..., typing.Any], options: Options) -> None:
         written = _written(function)
@@ -112,7 +120,12 @@ class Service:
     async def describe(self) -> info_pb2.ServiceDescription:
         """Return the service's entry in the `Describe` response."""
         description = info_pb2.ServiceDescription(
-            name=self.name, kind=self.kind, version=self.version, labels=self.labels
+            name=self.name,
+            kind=self.kind,
+            version=self.version,
+            labels=self.labels,
+            needs_order=self.needs_order,
+            needs_stable_offsets=self.needs_stable_offsets,
         )
         if self.timeout is not None:
             description.call_timeout.FromTimedelta(timedelta(seconds=self.timeout))

@@ -25,25 +25,33 @@ _sym_db = _symbol_database.Default()
 from google.protobuf import duration_pb2 as google_dot_protobuf_dot_duration__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1c\x63onveyor_sdk/wire/info.proto\x12\x13\x63onveyor.service.v1\x1a\x1egoogle/protobuf/duration.proto\"A\n\x0f\x44\x65scribeRequest\x12\x0f\n\x07ingress\x18\x01 \x01(\t\x12\x1d\n\x15\x61\x63\x63\x65pts_no_partitions\x18\x02 \x01(\x08\"z\n\x10\x44\x65scribeResponse\x12\x39\n\x08services\x18\x01 \x03(\x0b\x32\'.conveyor.service.v1.ServiceDescription\x12\x0b\n\x03sdk\x18\x02 \x01(\t\x12\x10\n\x08\x63\x61rriers\x18\x03 \x03(\t\x12\x0c\n\x04\x62oot\x18\x04 \x01(\t\"\x97\x05\n\x12ServiceDescription\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\'\n\x04kind\x18\x02 \x01(\x0e\x32\x19.conveyor.service.v1.Kind\x12\x0f\n\x07version\x18\x03 \x01(\t\x12\x43\n\x06labels\x18\x04 \x03(\x0b\x32\x33.conveyor.service.v1.ServiceDescription.LabelsEntry\x12\x19\n\x11\x62\x61tch_records_max\x18\x05 \x01(\r\x12\x17\n\x0f\x62\x61tch_bytes_max\x18\x06 \x01(\x04\x12\x17\n\x0f\x63oncurrency_max\x18\x07 \x01(\r\x12\x12\n\npartitions\x18\x08 \x03(\t\x12\x15\n\rno_partitions\x18\x14 \x01(\x08\x12\x16\n\x0estable_offsets\x18\t \x01(\x08\x12\x0f\n\x07\x62ounded\x18\n \x01(\x08\x12\x12\n\nidempotent\x18\x0b \x01(\x08\x12\x15\n\rtransactional\x18\x0c \x01(\x08\x12/\n\x0c\x63\x61ll_timeout\x18\r \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0c\n\x04push\x18\x0e \x01(\x08\x12\x14\n\x0chears_of_end\x18\x0f \x01(\x08\x12\x33\n\x10prepared_timeout\x18\x10 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x10\n\x08\x64\x61tabase\x18\x11 \x01(\t\x12\x14\n\x0c\x63ommit_marks\x18\x12 \x01(\x08\x12\x16\n\x0e\x61\x63\x63\x65pts_tables\x18\x13 \x01(\x08\x12\x13\n\x0btakes_ticks\x18\x15 \x01(\x08\x12\x1a\n\x12\x61\x64vances_when_idle\x18\x16 \x01(\x08\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01*a\n\x04Kind\x12\x14\n\x10KIND_UNSPECIFIED\x10\x00\x12\x0f\n\x0bKIND_SOURCE\x10\x01\x12\x12\n\x0eKIND_TRANSFORM\x10\x02\x12\r\n\tKIND_SINK\x10\x03\x12\x0f\n\x0bKIND_LOOKUP\x10\x04\x32\x66\n\x0bServiceInfo\x12W\n\x08\x44\x65scribe\x12$.conveyor.service.v1.DescribeRequest\x1a%.conveyor.service.v1.DescribeResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1c\x63onveyor_sdk/wire/info.proto\x12\x13\x63onveyor.service.v1\x1a\x1egoogle/protobuf/duration.proto\"A\n\x0f\x44\x65scribeRequest\x12\x0f\n\x07ingress\x18\x01 \x01(\t\x12\x1d\n\x15\x61\x63\x63\x65pts_no_partitions\x18\x02 \x01(\x08\"\xb3\x01\n\x10\x44\x65scribeResponse\x12\x39\n\x08services\x18\x01 \x03(\x0b\x32\'.conveyor.service.v1.ServiceDescription\x12\x0b\n\x03sdk\x18\x02 \x01(\t\x12\x10\n\x08\x63\x61rriers\x18\x03 \x03(\t\x12\x0c\n\x04\x62oot\x18\x04 \x01(\t\x12\x37\n\nconnectors\x18\x05 \x01(\x0b\x32#.conveyor.service.v1.ConnectorOffer\"\xb6\x01\n\x0e\x43onnectorOffer\x12\x34\n\x05types\x18\x01 \x03(\x0b\x32%.conveyor.service.v1.OfferedConnector\x12?\n\x06labels\x18\x02 \x03(\x0b\x32/.conveyor.service.v1.ConnectorOffer.LabelsEntry\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"Z\n\x10OfferedConnector\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\'\n\x04kind\x18\x02 \x01(\x0e\x32\x19.conveyor.service.v1.Kind\x12\x0f\n\x07problem\x18\x03 \x01(\t\"\xb1\x06\n\x12ServiceDescription\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\'\n\x04kind\x18\x02 \x01(\x0e\x32\x19.conveyor.service.v1.Kind\x12\x0f\n\x07version\x18\x03 \x01(\t\x12\x43\n\x06labels\x18\x04 \x03(\x0b\x32\x33.conveyor.service.v1.ServiceDescription.LabelsEntry\x12\x19\n\x11\x62\x61tch_records_max\x18\x05 \x01(\r\x12\x17\n\x0f\x62\x61tch_bytes_max\x18\x06 \x01(\x04\x12\x17\n\x0f\x63oncurrency_max\x18\x07 \x01(\r\x12\x12\n\npartitions\x18\x08 \x03(\t\x12\x15\n\rno_partitions\x18\x14 \x01(\x08\x12\x16\n\x0estable_offsets\x18\t \x01(\x08\x12\x0f\n\x07\x62ounded\x18\n \x01(\x08\x12\x12\n\nidempotent\x18\x0b \x01(\x08\x12\x15\n\rtransactional\x18\x0c \x01(\x08\x12/\n\x0c\x63\x61ll_timeout\x18\r \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0c\n\x04push\x18\x0e \x01(\x08\x12\x14\n\x0chears_of_end\x18\x0f \x01(\x08\x12\x33\n\x10prepared_timeout\x18\x10 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x10\n\x08\x64\x61tabase\x18\x11 \x01(\t\x12\x14\n\x0c\x63ommit_marks\x18\x12 \x01(\x08\x12\x16\n\x0e\x61\x63\x63\x65pts_tables\x18\x13 \x01(\x08\x12\x13\n\x0btakes_ticks\x18\x15 \x01(\x08\x12\x1a\n\x12\x61\x64vances_when_idle\x18\x16 \x01(\x08\x12\x15\n\rconfig_digest\x18\x1c \x01(\t\x12\x0f\n\x07problem\x18\x1d \x01(\t\x12\x0e\n\x06origin\x18\x17 \x01(\t\x12\x13\n\x0bhears_early\x18\x18 \x01(\x08\x12\x13\n\x0bneeds_order\x18\x19 \x01(\x08\x12\x18\n\x10uses_local_paths\x18\x1a \x01(\x08\x12\x1c\n\x14needs_stable_offsets\x18\x1b \x01(\x08\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01*a\n\x04Kind\x12\x14\n\x10KIND_UNSPECIFIED\x10\x00\x12\x0f\n\x0bKIND_SOURCE\x10\x01\x12\x12\n\x0eKIND_TRANSFORM\x10\x02\x12\r\n\tKIND_SINK\x10\x03\x12\x0f\n\x0bKIND_LOOKUP\x10\x04\x32\x66\n\x0bServiceInfo\x12W\n\x08\x44\x65scribe\x12$.conveyor.service.v1.DescribeRequest\x1a%.conveyor.service.v1.DescribeResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'conveyor_sdk.wire.info_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
+  _globals['_CONNECTOROFFER_LABELSENTRY']._loaded_options = None
+  _globals['_CONNECTOROFFER_LABELSENTRY']._serialized_options = b'8\001'
   _globals['_SERVICEDESCRIPTION_LABELSENTRY']._loaded_options = None
   _globals['_SERVICEDESCRIPTION_LABELSENTRY']._serialized_options = b'8\001'
-  _globals['_KIND']._serialized_start=942
-  _globals['_KIND']._serialized_end=1039
+  _globals['_KIND']._serialized_start=1431
+  _globals['_KIND']._serialized_end=1528
   _globals['_DESCRIBEREQUEST']._serialized_start=85
   _globals['_DESCRIBEREQUEST']._serialized_end=150
-  _globals['_DESCRIBERESPONSE']._serialized_start=152
-  _globals['_DESCRIBERESPONSE']._serialized_end=274
-  _globals['_SERVICEDESCRIPTION']._serialized_start=277
-  _globals['_SERVICEDESCRIPTION']._serialized_end=940
-  _globals['_SERVICEDESCRIPTION_LABELSENTRY']._serialized_start=895
-  _globals['_SERVICEDESCRIPTION_LABELSENTRY']._serialized_end=940
-  _globals['_SERVICEINFO']._serialized_start=1041
-  _globals['_SERVICEINFO']._serialized_end=1143
+  _globals['_DESCRIBERESPONSE']._serialized_start=153
+  _globals['_DESCRIBERESPONSE']._serialized_end=332
+  _globals['_CONNECTOROFFER']._serialized_start=335
+  _globals['_CONNECTOROFFER']._serialized_end=517
+  _globals['_CONNECTOROFFER_LABELSENTRY']._serialized_start=472
+  _globals['_CONNECTOROFFER_LABELSENTRY']._serialized_end=517
+  _globals['_OFFEREDCONNECTOR']._serialized_start=519
+  _globals['_OFFEREDCONNECTOR']._serialized_end=609
+  _globals['_SERVICEDESCRIPTION']._serialized_start=612
+  _globals['_SERVICEDESCRIPTION']._serialized_end=1429
+  _globals['_SERVICEDESCRIPTION_LABELSENTRY']._serialized_start=472
+  _globals['_SERVICEDESCRIPTION_LABELSENTRY']._serialized_end=517
+  _globals['_SERVICEINFO']._serialized_start=1530
+  _globals['_SERVICEINFO']._serialized_end=1632
 # @@protoc_insertion_point(module_scope)

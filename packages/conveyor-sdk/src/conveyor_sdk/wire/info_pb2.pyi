@@ -77,6 +77,7 @@ class DescribeResponse(_message.Message):
     SDK_FIELD_NUMBER: _builtins.int
     CARRIERS_FIELD_NUMBER: _builtins.int
     BOOT_FIELD_NUMBER: _builtins.int
+    CONNECTORS_FIELD_NUMBER: _builtins.int
     sdk: _builtins.str
     """The SDK's name and version, for display."""
     boot: _builtins.str
@@ -89,6 +90,10 @@ class DescribeResponse(_message.Message):
     def carriers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Additional transports, set by the Python SDK. Other implementations leave it empty."""
 
+    @_builtins.property
+    def connectors(self) -> Global___ConnectorOffer:
+        """Set by a connector host, which also serves ConnectorHost."""
+
     def __init__(
         self,
         *,
@@ -96,14 +101,88 @@ class DescribeResponse(_message.Message):
         sdk: _builtins.str = ...,
         carriers: _abc.Iterable[_builtins.str] | None = ...,
         boot: _builtins.str = ...,
+        connectors: Global___ConnectorOffer | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["connectors", b"connectors"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["boot", b"boot", "carriers", b"carriers", "sdk", b"sdk", "services", b"services"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["boot", b"boot", "carriers", b"carriers", "connectors", b"connectors", "sdk", b"sdk", "services", b"services"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DescribeResponse: _TypeAlias = DescribeResponse  # noqa: Y015
+
+@_typing.final
+class ConnectorOffer(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class LabelsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    TYPES_FIELD_NUMBER: _builtins.int
+    LABELS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def types(self) -> _containers.RepeatedCompositeFieldContainer[Global___OfferedConnector]: ...
+    @_builtins.property
+    def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """Compared with a stage's `match.labels`."""
+
+    def __init__(
+        self,
+        *,
+        types: _abc.Iterable[Global___OfferedConnector] | None = ...,
+        labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["labels", b"labels", "types", b"types"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ConnectorOffer: _TypeAlias = ConnectorOffer  # noqa: Y015
+
+@_typing.final
+class OfferedConnector(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """Without "connector/"."""
+    kind: Global___Kind.ValueType
+    problem: _builtins.str
+    """Why the host cannot run it, such as a missing driver. Empty if it can."""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        kind: Global___Kind.ValueType = ...,
+        problem: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "name", b"name", "problem", b"problem"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OfferedConnector: _TypeAlias = OfferedConnector  # noqa: Y015
 
 @_typing.final
 class ServiceDescription(_message.Message):
@@ -151,6 +230,13 @@ class ServiceDescription(_message.Message):
     ACCEPTS_TABLES_FIELD_NUMBER: _builtins.int
     TAKES_TICKS_FIELD_NUMBER: _builtins.int
     ADVANCES_WHEN_IDLE_FIELD_NUMBER: _builtins.int
+    CONFIG_DIGEST_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    ORIGIN_FIELD_NUMBER: _builtins.int
+    HEARS_EARLY_FIELD_NUMBER: _builtins.int
+    NEEDS_ORDER_FIELD_NUMBER: _builtins.int
+    USES_LOCAL_PATHS_FIELD_NUMBER: _builtins.int
+    NEEDS_STABLE_OFFSETS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """The name that manifests refer to."""
     kind: Global___Kind.ValueType
@@ -202,6 +288,24 @@ class ServiceDescription(_message.Message):
     """
     advances_when_idle: _builtins.bool
     """Only with `takes_ticks`: the watermark also advances while all sources are live but silent."""
+    config_digest: _builtins.str
+    """Connectors only: the `ConnectorStage.config_digest` that the service was built from."""
+    problem: _builtins.str
+    """Connectors only: why the configuration was rejected. The service must not be called."""
+    origin: _builtins.str
+    """Sources only: identifies the input, such as a topic or a table. At most 256 characters. If it
+    differs from that of the stored positions, the stage waits for a seek. Empty means unknown.
+    """
+    hears_early: _builtins.bool
+    """Sources only: send `Ended` as soon as records are acknowledged, before the position is
+    committed. Suits a queue that redelivers by itself, and never a source that resumes by position.
+    """
+    needs_order: _builtins.bool
+    """The stage waits unless every edge on its records' way preserves the order of each key."""
+    uses_local_paths: _builtins.bool
+    """Connectors only: the configuration names a path on the host's own machine."""
+    needs_stable_offsets: _builtins.bool
+    """Transforms and sinks only: the stage waits unless every upstream source has stable offsets."""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
@@ -243,10 +347,17 @@ class ServiceDescription(_message.Message):
         accepts_tables: _builtins.bool = ...,
         takes_ticks: _builtins.bool = ...,
         advances_when_idle: _builtins.bool = ...,
+        config_digest: _builtins.str = ...,
+        problem: _builtins.str = ...,
+        origin: _builtins.str = ...,
+        hears_early: _builtins.bool = ...,
+        needs_order: _builtins.bool = ...,
+        uses_local_paths: _builtins.bool = ...,
+        needs_stable_offsets: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["call_timeout", b"call_timeout", "prepared_timeout", b"prepared_timeout"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_tables", b"accepts_tables", "advances_when_idle", b"advances_when_idle", "batch_bytes_max", b"batch_bytes_max", "batch_records_max", b"batch_records_max", "bounded", b"bounded", "call_timeout", b"call_timeout", "commit_marks", b"commit_marks", "concurrency_max", b"concurrency_max", "database", b"database", "hears_of_end", b"hears_of_end", "idempotent", b"idempotent", "kind", b"kind", "labels", b"labels", "name", b"name", "no_partitions", b"no_partitions", "partitions", b"partitions", "prepared_timeout", b"prepared_timeout", "push", b"push", "stable_offsets", b"stable_offsets", "takes_ticks", b"takes_ticks", "transactional", b"transactional", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_tables", b"accepts_tables", "advances_when_idle", b"advances_when_idle", "batch_bytes_max", b"batch_bytes_max", "batch_records_max", b"batch_records_max", "bounded", b"bounded", "call_timeout", b"call_timeout", "commit_marks", b"commit_marks", "concurrency_max", b"concurrency_max", "config_digest", b"config_digest", "database", b"database", "hears_early", b"hears_early", "hears_of_end", b"hears_of_end", "idempotent", b"idempotent", "kind", b"kind", "labels", b"labels", "name", b"name", "needs_order", b"needs_order", "needs_stable_offsets", b"needs_stable_offsets", "no_partitions", b"no_partitions", "origin", b"origin", "partitions", b"partitions", "prepared_timeout", b"prepared_timeout", "problem", b"problem", "push", b"push", "stable_offsets", b"stable_offsets", "takes_ticks", b"takes_ticks", "transactional", b"transactional", "uses_local_paths", b"uses_local_paths", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
