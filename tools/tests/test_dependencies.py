@@ -16,7 +16,7 @@ LAYERS = [
     {"conveyor-raft", "conveyor-sdk"},
     {"conveyor-registry", "conveyor-control"},
     {"conveyor-grpc", "conveyor-config"},
-    {"conveyor-operations"},
+    {"conveyor-operations", "conveyor-connectors"},
     {"conveyor-router", "conveyor-sidecar", "conveyor-cli", "conveyor-kubernetes"},
 ]
 PACKAGES = sorted(path.parent.name for path in ROOT.glob("packages/*/pyproject.toml"))

@@ -1,0 +1,1 @@
+"""The client, paging and webhook server of the `http` connectors."""

@@ -1,0 +1,1 @@
+"""The built-in sink connectors, one module each."""

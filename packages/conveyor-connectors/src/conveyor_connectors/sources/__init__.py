@@ -1,0 +1,1 @@
+"""The built-in source connectors, one module each."""

@@ -1,0 +1,1 @@
+"""The built-in transform connectors, one module each."""
