@@ -1,7 +1,7 @@
 """Convert Pydantic validation errors to `Problem` objects with readable messages."""
 
 import types
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Annotated, Any, Union, get_args, get_origin
 
 from pydantic import BaseModel, ValidationError
@@ -13,14 +13,20 @@ PROBLEMS_MAX = 100
 _WORDS_MAX = 300
 
 
-def problems_of(error: ValidationError, model: type[BaseModel], data: Any) -> list[Problem]:
+def problems_of(
+    error: ValidationError,
+    model: type[BaseModel],
+    data: Any,
+    keep: Callable[[Any], bool] | None = None,
+) -> list[Problem]:
     """Convert a Pydantic validation error to a list of problems.
 
     The problem for an unknown key suggests the closest known key, and the problem for an invalid
     enumeration value lists the valid ones. Paths use the keys that the author wrote (the aliases).
+    If `keep` is given, it selects among the details of the error.
     """
     problems: list[Problem] = []
-    for details in error.errors(include_url=False)[:PROBLEMS_MAX]:
+    for details in list(filter(keep, error.errors(include_url=False)))[:PROBLEMS_MAX]:
         path = _data_path(details["loc"])
         problems.append(_problem(details, path, model, data))
     return list(dict.fromkeys(problems))
