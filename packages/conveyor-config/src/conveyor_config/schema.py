@@ -30,7 +30,7 @@ SCHEMA_KINDS = ("Manifest", *KINDS, *_SETTINGS)
 """The kinds that `json_schema` accepts. `Manifest` matches a document of any kind."""
 
 
-class _Generator(GenerateJsonSchema):
+class SchemaGenerator(GenerateJsonSchema):
     """Pydantic's schema generator, extended with descriptions, ranges and defaults."""
 
     def model_schema(self, schema: core_schema.ModelSchema) -> JsonSchemaValue:
@@ -95,12 +95,12 @@ def json_schema(kind: str = "Manifest") -> dict[str, Any]:
         ValueError: `kind` is not in `SCHEMA_KINDS`.
     """
     if kind in _SETTINGS:
-        schema = _SETTINGS[kind].model_json_schema(mode=_MODE, schema_generator=_Generator)
+        schema = _SETTINGS[kind].model_json_schema(mode=_MODE, schema_generator=SchemaGenerator)
     elif kind == "Manifest":
         adapter: TypeAdapter[Any] = TypeAdapter(AnyDocument)
-        schema = adapter.json_schema(mode=_MODE, schema_generator=_Generator)
+        schema = adapter.json_schema(mode=_MODE, schema_generator=SchemaGenerator)
     elif kind in KINDS:
-        schema = KINDS[kind].model_json_schema(mode=_MODE, schema_generator=_Generator)
+        schema = KINDS[kind].model_json_schema(mode=_MODE, schema_generator=SchemaGenerator)
         if kind in list(ServiceKind):
             key = schema["properties"]["kind"]
             schema["properties"]["kind"] = {"const": kind, "description": key["description"]}
@@ -109,6 +109,16 @@ def json_schema(kind: str = "Manifest") -> dict[str, Any]:
         meant = f"; did you mean {close}?" if close else ""
         raise ValueError(f"{kind!r} is not one of: {', '.join(SCHEMA_KINDS)}{meant}")
     return {"$schema": _DIALECT, **_tidied(schema)}
+
+
+def model_schema(
+    model: type[BaseModel], generator: type[SchemaGenerator] = SchemaGenerator
+) -> dict[str, Any]:
+    """Return the JSON Schema of any model that is written like a manifest."""
+    schema: dict[str, Any] = _tidied(
+        model.model_json_schema(mode=_MODE, schema_generator=generator)
+    )
+    return schema
 
 
 _BOUNDS = {

@@ -64,6 +64,11 @@ class Catalog:
         connector: type[Connector] = model
         return connector
 
+    def distribution(self, name: str, kind: str) -> metadata.Distribution | None:
+        """Return the distribution that registers a connector, if it is known."""
+        entries = self._entries.get((name, kind))
+        return entries[0].dist if entries else None
+
     def load_runnable(self, name: str, kind: str) -> type[Connector]:
         """Like `load`, but also require the connector's drivers to be installed."""
         model = self.load(name, kind)

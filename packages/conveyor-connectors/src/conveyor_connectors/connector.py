@@ -102,10 +102,13 @@ class Connector(Settings, ABC):
     Attributes:
         connector_type: The name and requirements.
         example: A typical `config` in YAML, for the reference and `conveyor connectors describe`.
+        guarantee: The strongest delivery guarantee, with its condition, as a short phrase such as
+            `exactly once`. The reference and `conveyor connectors list` show it.
     """
 
     connector_type: ClassVar[ConnectorType]
     example: ClassVar[str] = ""
+    guarantee: ClassVar[str] = ""
 
     @abstractmethod
     def build(self, stage: Stage) -> Service:

@@ -29,6 +29,7 @@ class HttpSink(ClientSettings, Connector):
     """
 
     connector_type = ConnectorType("http", "sink", requires=("aiohttp",), extra="http")
+    guarantee = "at least once; effectively once with `idempotent`"
     example = 'url: https://api.example.com/v1/events\nauth: {token: "${env:API_TOKEN}"}'
 
     url: Annotated[Url, Mark.ADDRESS]

@@ -24,6 +24,7 @@ class StdoutSink(Connector):
     """
 
     connector_type = ConnectorType("stdout", "sink")
+    guarantee = "at least once"
     example = "metadata: true"
 
     metadata: Flag = False

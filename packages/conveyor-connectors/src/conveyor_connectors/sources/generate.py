@@ -29,6 +29,7 @@ class GenerateSource(Connector):
     """
 
     connector_type = ConnectorType("generate", "source")
+    guarantee = "exactly once"
     example = "count: 1000\ninterval: 10ms"
 
     count: Annotated[Count, Field(ge=0)] | None = None

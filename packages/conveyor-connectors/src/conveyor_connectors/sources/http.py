@@ -34,6 +34,7 @@ class HttpSource(ClientSettings, Connector):
     """
 
     connector_type = ConnectorType("http", "source", requires=("aiohttp",), extra="http")
+    guarantee = "at least once"
     example = """\
 url: https://api.example.com/v1/tickets
 auth: {token: "${env:API_TOKEN}"}

@@ -35,6 +35,7 @@ class ScheduleSource(Connector):
     """
 
     connector_type = ConnectorType("schedule", "source", requires=("cronsim",), extra="schedule")
+    guarantee = "exactly once"
     example = 'cron: "30 6 * * MON-FRI"\ntimeZone: Europe/Berlin'
 
     cron: str | None = None

@@ -26,6 +26,7 @@ class Dedupe(Connector):
     """
 
     connector_type = ConnectorType("dedupe", "transform", ("pyarrow",), extra="map")
+    guarantee = "exactly once; needs a source with stable offsets"
     example = "key: [order_id]\nwithin: 24h"
 
     key: Annotated[

@@ -24,6 +24,7 @@ class Map(Connector):
     connector_type = ConnectorType(
         "map", "transform", ("cel_expr_python", "jsonschema_rs", "pyarrow", "re2"), extra="map"
     )
+    guarantee = "exactly once"
     example = """\
 steps:
   - cast: {quantity: integer, price: "decimal(10,2)"}
