@@ -64,15 +64,22 @@ class S3Access:
         endpoint: Overrides the endpoint from the environment and the profile.
         region: Overrides the region from the environment and the profile.
         profile: Overrides `AWS_PROFILE` and keys in the environment.
+        keys: Fixed credentials. No provider is asked for others.
 
     Raises:
         ValueError: The endpoint is invalid, or the AWS configuration cannot be read.
     """
 
     def __init__(
-        self, endpoint: str | None = None, region: str | None = None, profile: str | None = None
+        self,
+        endpoint: str | None = None,
+        region: str | None = None,
+        profile: str | None = None,
+        *,
+        keys: S3Credential | None = None,
     ) -> None:
         self._profile = profile
+        self._keys = keys
         session = _new_session(profile)
         try:
             session.get_scoped_config()
@@ -98,7 +105,7 @@ class S3Access:
 
         A provider that is configured but fails is left to the first request, which is retried.
         """
-        if self._is_aws:
+        if self._is_aws or self._keys is not None:
             return
         try:
             if self._provided() is None:
@@ -113,6 +120,8 @@ class S3Access:
         Raises:
             CredentialsUnavailableError: There are none, or their provider failed.
         """
+        if self._keys is not None:
+            return self._keys
         provided = self._provided()
         if provided is None:
             raise CredentialsUnavailableError(f"no AWS credentials were found: {_REMEDY}")

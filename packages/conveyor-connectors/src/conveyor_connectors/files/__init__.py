@@ -1,0 +1,1 @@
+"""Reading and writing files, in directories and on S3."""
