@@ -16,8 +16,9 @@ from conveyor_operations.errors import OperationError
 from conveyor_raft.cli.lazy_group import LazyGroup
 
 COMMANDS: dict[str, tuple[str, str]] = {
-    "new": ("new", "Create an example project with services, a manifest and a test."),
+    "new": ("new", "Create an example project, with Python services or with connectors."),
     "dev": ("dev", "Run a project on this machine, and reload it when files change."),
+    "connectors": ("connectors", "List and describe connectors, and test their connections."),
     "plan": ("plan", "Preview what an apply would change, start, stop and move."),
     "apply": ("apply", "Create or update pipelines and other documents from manifests."),
     "get": ("get", "List pipelines, services, sidecars and other resources."),

@@ -71,7 +71,7 @@ def summary_of(model: type[BaseModel]) -> str:
 
 
 def settings_of(model: type[BaseModel]) -> list[Setting]:
-    """Return every key of a configuration, required keys first and nested keys after their parent."""
+    """Return every key, with required keys first, and nested keys after their parent."""
     schema = config_schema(model)
     found: dict[str, Setting] = {}
     for setting in _settings(schema, schema.get("$defs", {}), "", (), advanced=False):
