@@ -15,6 +15,7 @@ from datetime import timedelta
 from conveyor_sdk.carrier import RECORD_BYTES_MAX
 from conveyor_sdk.errors import Busy, CodecError, Outcome, Reject, Retry, text_of
 from conveyor_sdk.process.cancellation import cancellations
+from conveyor_sdk.process.redaction import redacted
 from conveyor_sdk.wire import record_pb2
 
 REASON_CHARS_MAX = 500
@@ -161,7 +162,7 @@ def failure(
     else:
         message.shared = not alone
     if detail_chars > 0:
-        message.detail = valid_text("".join(traceback.format_exception(error))[-detail_chars:])
+        message.detail = valid_text("".join(traceback.format_exception(error)))[-detail_chars:]
     if after is not None:
         message.retry_after.FromTimedelta(timedelta(seconds=after))
     return message
@@ -180,9 +181,10 @@ def failures(errors: dict[int, BaseException]) -> list[record_pb2.Failure]:
 
 
 def _reason(text: str) -> str:
-    return valid_text(text if len(text) <= REASON_CHARS_MAX else text[: REASON_CHARS_MAX - 1] + "…")
+    text = valid_text(text)
+    return text if len(text) <= REASON_CHARS_MAX else text[: REASON_CHARS_MAX - 1] + "…"
 
 
 def valid_text(text: str) -> str:
-    """Replace lone surrogates, which protobuf rejects."""
-    return text.encode("utf-8", "replace").decode()
+    """Remove the process's secrets, and replace lone surrogates, which protobuf rejects."""
+    return redacted(text).encode("utf-8", "replace").decode()

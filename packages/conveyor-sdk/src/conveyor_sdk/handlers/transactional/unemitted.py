@@ -83,7 +83,7 @@ def set_aside(
         type=LETTER_TYPE,
         event_time=time_of(first.moment),
         route=dead_letter_route(
-            f"cannot emit {description}: {kind_of(error)[1]}", valid_text(trace[-_DETAIL_MAX:])
+            f"cannot emit {description}: {kind_of(error)[1]}", valid_text(trace)[-_DETAIL_MAX:]
         ),
     )
 

@@ -12,15 +12,14 @@ with their references.
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from pathlib import Path
-from urllib.parse import quote, unquote
 
 from conveyor_registry.model.secret_references import Reference, may_refer, split
+from conveyor_sdk.process.redaction import HIDDEN_LENGTH_MIN, echoed_forms
 from conveyor_sidecar.core.table import Table
 from conveyor_sidecar.routing.services.secret_files import NoSecretError, read_secret
 
@@ -31,8 +30,6 @@ StageKey = tuple[str, str]
 _Found = tuple[str | None, str]
 """A secret's value, or None and the reason why it has none."""
 
-HIDDEN_LENGTH_MIN = 4
-"""Shorter values are not redacted, because they would match ordinary words."""
 CUT_LENGTH_MIN = 1_024
 """Service messages shorter than this were not truncated."""
 FORMER_MAX = 64
@@ -83,7 +80,7 @@ class SecretConfig(Mapping[str, str]):
         if values == self._values:
             return False
         self._values = values
-        new = {text: one for one, value in values.items() for text in _as_repeated(value)}
+        new = {text: one for one, value in values.items() for text in echoed_forms(value)}
         former = (item for item in self._hidden.items() if item[0] not in new)
         self._hidden = new | dict(islice(former, FORMER_MAX))
         self.missing = tuple(one for one in self.references if one not in values)
@@ -143,13 +140,6 @@ def service_config(config: Mapping[str, str]) -> Mapping[str, str]:
 def without_secrets(text: str, config: Mapping[str, str]) -> str:
     """Redact the secrets in `config` from a service's message."""
     return config.hide(text) if isinstance(config, SecretConfig) else text
-
-
-def _as_repeated(value: str) -> set[str]:
-    """Return the forms in which errors may echo a secret: plain, escaped, URL-encoded."""
-    escaped = repr(value)[1:-1], json.dumps(value)[1:-1]
-    texts = {value, *escaped, quote(value, safe=""), unquote(value)}
-    return {text for text in texts if len(text) >= HIDDEN_LENGTH_MIN}
 
 
 def _without_beginning(text: str, value: str) -> str:

@@ -1,0 +1,129 @@
+"""Starts a worker process.
+
+A worker reads its whole configuration as one line from standard input, because other processes can
+see arguments and environment variables. The pipe then stays open, and the worker exits when it
+closes, so no worker outlives its host.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import json
+import os
+import site
+import sys
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import IO, Any
+
+from conveyor_connectors.policy import Policy
+from conveyor_sdk.process.redaction import url_passwords
+from conveyor_sdk.wire.connectors_pb2 import ConfigureRequest, ConnectorStage
+
+COMMAND = (sys.executable, "-P", "-m", "conveyor_connectors.host.worker")
+"""`-P` keeps the working directory, which connectors may write to, off the module search path."""
+DRAIN_S = 18.0
+"""How long a stopping worker waits for calls in flight."""
+STOP_S = 23.0
+"""How long a worker may take to exit after SIGTERM, before it is killed."""
+
+_KEPT = ("PATH", "LANG", "TZ", "TZDIR", "TMPDIR", "LD_LIBRARY_PATH", "CONVEYOR_NATIVE")
+_KEPT_PREFIXES = ("LC_", "PYTHON", "SSL_CERT_")
+_LINE_BYTES_MAX = 1 << 20
+
+
+@dataclass(frozen=True, slots=True)
+class WorkerSpec:
+    """Everything that a worker needs to know.
+
+    Attributes:
+        stages: The stages to run, with their secrets.
+        policy: The host's policy.
+        state: A directory or a PostgreSQL URL.
+        socket: The path to listen on. If empty, the worker checks its only stage and exits.
+        token: The local token that callers must present, if any.
+        connectors: Entry points to use instead of the installed ones, as `NAME.KIND=MODULE:CLASS`.
+    """
+
+    stages: tuple[ConnectorStage, ...] = field(repr=False)
+    policy: Policy
+    state: str = field(repr=False)
+    socket: str = ""
+    token: str = field(default="", repr=False)
+    connectors: tuple[str, ...] = ()
+
+    @property
+    def secrets(self) -> list[str]:
+        """The values that no message may contain."""
+        referenced = [secret for stage in self.stages for secret in stage.secrets]
+        return [*referenced, *url_passwords(self.state), self.token]
+
+    def line(self) -> bytes:
+        """Return the line to write to the worker's standard input."""
+        stages = ConfigureRequest(stages=self.stages).SerializeToString()
+        fields = {
+            "stages": base64.b64encode(stages).decode(),
+            "policy": self.policy.model_dump(mode="json", by_alias=True),
+            "state": self.state,
+            "socket": self.socket,
+            "token": self.token,
+            "connectors": self.connectors,
+        }
+        return json.dumps(fields).encode() + b"\n"
+
+    @classmethod
+    def from_line(cls, line: bytes) -> WorkerSpec:
+        """Parse the result of `line`."""
+        fields = json.loads(line)
+        return cls(
+            stages=tuple(ConfigureRequest.FromString(base64.b64decode(fields["stages"])).stages),
+            policy=Policy.model_validate(fields["policy"]),
+            state=fields["state"],
+            socket=fields["socket"],
+            token=fields["token"],
+            connectors=tuple(fields["connectors"]),
+        )
+
+
+def clean_environment(policy: Policy, environ: Mapping[str, str] = os.environ) -> dict[str, str]:
+    """Return a worker's environment, in which drivers find no credentials or proxies.
+
+    Drivers also look for credentials in the home directory, as in `.pgpass` and `.aws`.
+    """
+    kept = {k: v for k, v in environ.items() if k in _KEPT or k.startswith(_KEPT_PREFIXES)}
+    kept["PYTHONUSERBASE"] = site.getuserbase()  # Its default depends on HOME.
+    kept["PGPASSFILE"] = "/nonexistent/.pgpass"
+    if policy.cloud_identity:
+        return kept | {k: v for k, v in environ.items() if k == "HOME" or k.startswith("AWS_")}
+    return kept | {"HOME": "/nonexistent", "AWS_EC2_METADATA_DISABLED": "true"}
+
+
+async def start_worker(
+    spec: WorkerSpec,
+    *,
+    stdout: int | IO[Any] | None = None,
+    stderr: int | IO[Any] | None = asyncio.subprocess.PIPE,
+) -> asyncio.subprocess.Process:
+    """Start a worker in a session of its own, which keeps the terminal's signals from it.
+
+    Raises:
+        OSError: The process cannot be started.
+    """
+    process = await asyncio.create_subprocess_exec(
+        *COMMAND,
+        stdin=asyncio.subprocess.PIPE,
+        stdout=stdout,
+        stderr=stderr,
+        env=clean_environment(spec.policy),
+        start_new_session=True,
+        limit=_LINE_BYTES_MAX,
+    )
+    assert process.stdin is not None
+    process.stdin.write(spec.line())
+    return process
+
+
+def exit_text(code: int) -> str:
+    """Describe how a process ended."""
+    return f"was killed by signal {-code}" if code < 0 else f"exited with status {code}"

@@ -1,0 +1,110 @@
+"""Keeps one worker process running for each pipeline.
+
+A pipeline never has two workers at once, because they would compete for files and ports. A
+replacement starts when its predecessor has drained, on the same socket.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import signal
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from conveyor_connectors.host.launch import STOP_S, WorkerSpec, exit_text, start_worker
+from conveyor_connectors.host.worker_log import copy_log
+
+RESTART_MIN_S, RESTART_MAX_S = 0.1, 10.0
+HEALTHY_S = 10.0
+"""A worker that has run for this long is restarted after the shortest delay."""
+LAST_LINES_S = 0.5
+
+_log = logging.getLogger("conveyor_connectors.host")
+
+
+class Supervisor:
+    """Starts, replaces, restarts and stops workers."""
+
+    def __init__(self) -> None:
+        self._wanted: dict[str, WorkerSpec] = {}
+        self._changed: dict[str, asyncio.Event] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._is_closed = False
+
+    def configure(self, wanted: Mapping[str, WorkerSpec]) -> None:
+        """Run exactly these workers, by pipeline. Unchanged ones are not interrupted."""
+        if self._is_closed:
+            return
+        before, self._wanted = self._wanted, dict(wanted)
+        for pipeline, changed in self._changed.items():
+            if before.get(pipeline) != wanted.get(pipeline):
+                changed.set()
+        for pipeline in wanted.keys() - self._changed.keys():
+            self._changed[pipeline] = asyncio.Event()
+            task = asyncio.create_task(self._keep(pipeline), name=f"worker of {pipeline}")
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+
+    async def close(self) -> None:
+        """Stop all workers gracefully. Cancelling this kills them."""
+        self.configure({})
+        self._is_closed = True
+        await asyncio.gather(*self._tasks)
+
+    async def _keep(self, pipeline: str) -> None:
+        changed, delay_s = self._changed[pipeline], RESTART_MIN_S
+        try:
+            while (spec := self._wanted.get(pipeline)) is not None:
+                changed.clear()
+                started_s = time.monotonic()
+                try:
+                    ending = exit_text(await _run(pipeline, spec, changed))
+                except OSError as error:
+                    ending = f"cannot be started: {error}"
+                if changed.is_set() or time.monotonic() - started_s >= HEALTHY_S:
+                    delay_s = RESTART_MIN_S
+                if not changed.is_set():
+                    _log.error("the worker of %s %s; restarting in %g s", pipeline, ending, delay_s)
+                    with suppress(TimeoutError):
+                        await asyncio.wait_for(changed.wait(), delay_s)
+                    delay_s = min(2 * delay_s, RESTART_MAX_S)
+        finally:
+            del self._changed[pipeline]
+
+
+async def _run(pipeline: str, spec: WorkerSpec, changed: asyncio.Event) -> int:
+    """Run a worker until it exits or `changed` is set, and return its exit status."""
+    process = await start_worker(spec)
+    assert process.stderr is not None
+    _log.info("started the worker of %s as process %d", pipeline, process.pid)
+    copying = asyncio.create_task(copy_log(process.stderr, spec))
+    exited, outdated = asyncio.create_task(_exit(process)), asyncio.create_task(changed.wait())
+    try:
+        await asyncio.wait([exited, outdated], return_when=asyncio.FIRST_COMPLETED)
+        if process.returncode is None:
+            _log.info("stopping the worker of %s", pipeline)
+            process.terminate()
+            await asyncio.wait([exited], timeout=STOP_S)
+        if process.returncode is None:
+            _log.warning("killing the worker of %s, which did not stop in %g s", pipeline, STOP_S)
+    finally:
+        outdated.cancel()
+        with suppress(ProcessLookupError, PermissionError):
+            os.killpg(process.pid, signal.SIGKILL)  # Includes any processes that a driver started.
+        code = await exited
+        await asyncio.wait([copying], timeout=LAST_LINES_S)
+        copying.cancel()
+        Path(spec.socket).unlink(missing_ok=True)  # noqa: ASYNC240 - a local directory
+    return code
+
+
+async def _exit(process: asyncio.subprocess.Process) -> int:
+    """Wait for a process to exit. `wait` also waits for its children to close their pipes."""
+    while process.returncode is None:
+        with suppress(TimeoutError):
+            await asyncio.wait_for(process.wait(), 1.0)
+    return process.returncode
