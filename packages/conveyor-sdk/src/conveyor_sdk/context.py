@@ -33,6 +33,8 @@ class Context:
         traceparent: The W3C trace context of the call, or an empty string.
         watermark: The pipeline's watermark: every record with an earlier event time has been
             acknowledged, except late records. None until it is known, and in sources.
+        incarnation: A number that changes when the pipeline is deleted and applied again, or 0.
+        seeks: A number that changes with each seek of this source or an upstream source, or 0.
     """
 
     pipeline: str
@@ -44,6 +46,8 @@ class Context:
     lineages: Sequence[bytes] = ()
     traceparent: str = ""
     watermark: datetime | None = None
+    incarnation: int = 0
+    seeks: int = 0
 
     @property
     def record_ids(self) -> Sequence[bytes]:
@@ -100,6 +104,8 @@ def context_of(
         lineages=lineages,
         traceparent=traceparent,
         watermark=call.watermark.ToDatetime(tzinfo=UTC) if call.HasField("watermark") else None,
+        incarnation=call.incarnation,
+        seeks=call.seeks,
     )
 
 
@@ -115,4 +121,6 @@ def with_lineages(context: Context, lineages: Sequence[bytes]) -> Context:
         lineages,
         context.traceparent,
         context.watermark,
+        context.incarnation,
+        context.seeks,
     )

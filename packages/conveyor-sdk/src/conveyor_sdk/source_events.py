@@ -35,7 +35,8 @@ class Backlog:
 class Unreadable:
     """Input that the source cannot parse: `yield Unreadable(data, reason), position`.
 
-    It becomes a dead letter that keeps the original bytes.
+    It becomes a dead letter that keeps the original bytes, and a redrive sends them downstream
+    unchanged. Input that is too large for a dead letter stops the partition instead.
 
     Attributes:
         data: The input, optionally as a `Record` with its key and headers.

@@ -153,7 +153,8 @@ def test_a_bad_line_says_where_it_is_and_what_to_do(tmp_path: Path) -> None:
     [letter] = result.dead_letters
     assert (result.written, letter.detail) == ([{"n": 1}, {"n": 3}], '{"n":')
     assert letter.reason.startswith("the line at byte 8")
-    assert "cannot be redriven: push the corrected row" in letter.reason
+    assert letter.payload == b'{"n":'
+    assert "cannot be redriven" not in letter.reason
 
 
 TIMED = pa.table(

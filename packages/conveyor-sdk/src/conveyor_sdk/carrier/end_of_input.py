@@ -1,7 +1,7 @@
 """The synthetic records that tell a stage that its sources have ended, or that time has passed.
 
-Only transforms that ask for them (`ServiceDescription.hears_of_end` and `takes_ticks`) receive
-them. They have no payload, and tell the transform to emit the results that are due. Those outputs
+Only services that ask for them (`ServiceDescription.hears_of_end` and `takes_ticks`) receive
+them. They have no payload, and tell a transform to emit the results that are due. Those outputs
 go downstream like any others, and the record is repeated until it produces none.
 """
 

@@ -90,6 +90,7 @@ class SourceAnswer:
     finished: source_pb2.Finished | None = None
     failure: source_pb2.SourceFailure | None = None
     progress: source_pb2.LogProgress | None = None
+    backlog: source_pb2.SourceBacklog | None = None
 
 
 @dataclass(slots=True)
@@ -310,6 +311,8 @@ def split_read_response(data: bytes, *, opened: bool = True) -> SourceAnswer:
             return SourceAnswer(failure=message.failure)
         case "progress":
             return SourceAnswer(progress=message.progress)
+        case "backlog":
+            return SourceAnswer(backlog=message.backlog)
         case _:
             return SourceAnswer()
 

@@ -213,6 +213,8 @@ def sink(
     whole batch. After an unexpected exception the batch is redelivered in smaller parts until the
     failing record is isolated.
 
+    `Sink.at_end` registers a function that runs when all bounded input has been written.
+
     After an edge with `order: key` or `order: partition`, a record that must be retried holds back
     later records with the same key or partition. A batch handler must enforce this itself or write
     the batch atomically; records that it wrote too early are redelivered.

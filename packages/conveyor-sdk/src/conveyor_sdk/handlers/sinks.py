@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Coroutine, Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 from conveyor_sdk.errors import Busy, Partial, Reject
 from conveyor_sdk.handlers.calls.call_time import NO_LIMIT, CallTime
@@ -17,9 +17,11 @@ from conveyor_sdk.handlers.calls.called_service import (
 )
 from conveyor_sdk.handlers.calls.failures import failures, handler_errors, meant
 from conveyor_sdk.handlers.calls.record_requests import SinkRequest
-from conveyor_sdk.handlers.definition import Options, Shape
+from conveyor_sdk.handlers.definition import Options, Shape, shape_of
+from conveyor_sdk.handlers.sink_end import Call, SinkEnd
 from conveyor_sdk.wire import info_pb2, sink_pb2
 
+F = TypeVar("F", bound=Callable[..., Any])
 Write = Callable[[Any, Sequence[int]], Coroutine[Any, Any, None]]
 """Writes a value, or a list of values, given their indexes in the call."""
 
@@ -28,6 +30,8 @@ class Sink(CalledService):
     """A sink service, as returned by `@sink`."""
 
     kind = info_pb2.KIND_SINK
+    end_parameters: Sequence[str] = ("ctx",)
+    """The parameters that the `at_end` function may have."""
 
     def __init__(
         self,
@@ -41,11 +45,53 @@ class Sink(CalledService):
         if self.shape in (Shape.GENERATOR, Shape.ASYNC_GENERATOR):
             raise self.refused("a sink must not yield; return when the records are written")
         self.idempotent = idempotent
+        self._hears_of_end = False
+
+    def at_end(self, function: F) -> F:
+        """Register a function that runs when all bounded input has been written.
+
+        ```python
+        @save.at_end
+        def publish(db) -> None:
+            db.execute("UPDATE loads SET is_complete = 1")
+        ```
+
+        The function may take `ctx`, and `db` if the sink has a destination. It may be async if the
+        handler is. It runs in each instance of the stage, within the stage's timeout, and is
+        retried until it succeeds; the pipeline completes only then. After a crash it can run again,
+        but its writes to `db` take effect once.
+
+        Raises:
+            DefinitionError: The function's signature is not supported, or one is already
+                registered.
+        """
+        if self._hears_of_end:
+            raise self.refused("it already has an at_end function")
+        if shape_of(function) not in (Shape.PLAIN, self.shape):
+            raise self.refused(
+                f"its at_end function is {shape_of(function).value}; use a plain function, or an "
+                "async function if the handler is async"
+            )
+        if unknown := inspect.signature(function).parameters.keys() - {*self.end_parameters}:
+            raise self.refused(
+                f"its at_end function takes {', '.join(sorted(unknown))}, but can only take "
+                f"{' and '.join(self.end_parameters)}"
+            )
+        self._hears_of_end = True
+        end = SinkEnd(function, self.answer, self.finish, on_loop=self.on_loop)
+        # This covers every subclass, and costs sinks without `at_end` nothing.
+        self.answer = end.answer  # type: ignore[method-assign]
+        return function
+
+    async def finish(self, request: SinkRequest, call: Call, time: CallTime) -> None:
+        """Call the `at_end` function for a request that has only end-of-input records."""
+        await call()
 
     async def describe(self) -> info_pb2.ServiceDescription:
         """Return the service's entry in the `Describe` response."""
         description = await super().describe()
         description.idempotent = self.idempotent
+        description.hears_of_end = self._hears_of_end
         return description
 
     async def answer(

@@ -15,6 +15,7 @@ from conveyor_sdk.wire import info_pb2
 
 PARTITIONS_MAX = 10_000
 PARTITION_CHARS_MAX = 63
+ORIGIN_CHARS_MAX = 256
 ONE_PARTITION = "0"
 """The partition name of a source that declares no partitions."""
 
@@ -37,6 +38,8 @@ class Source(Service):
         stable_offsets: bool,
         key: str | None = None,
         event_time: str | None = None,
+        origin: str = "",
+        acknowledge_early: bool = False,
     ) -> None:
         super().__init__(function, options)
         if self.shape is not Shape.ASYNC_GENERATOR:
@@ -44,25 +47,19 @@ class Source(Service):
                 f"is {self.shape.value}, but a source must be an async generator; use async def "
                 "with `yield value, position`"
             )
-        asked = set(parameters(self))
-        if strangers := asked - {"resume", "partition", "ctx"}:
-            raise self.refused(
-                f"takes {', '.join(sorted(strangers))}, but a source can only take resume, "
-                "partition and ctx"
-            )
-        if "resume" not in asked:
-            raise self.refused(
-                "does not take resume, so it would repeat every record after a restart; add a "
-                "resume parameter"
-            )
-        if partitions is not None and "partition" not in asked:
-            raise self.refused(
-                "has partitions but does not take partition, so every partition would read the "
-                "same records; add a partition parameter"
-            )
+        asked = self._checked_parameters(has_partitions=partitions is not None)
         for option, column in (("key", key), ("event_time", event_time)):
             if column is not None and not isinstance(column, str):
                 raise self.refused(f"{option}={column!r}: expected the name of one column")
+        if not isinstance(origin, str) or len(origin) > ORIGIN_CHARS_MAX:
+            raise self.refused(f"origin= must be a string of at most {ORIGIN_CHARS_MAX} characters")
+        if acknowledge_early and stable_offsets:
+            raise self.refused(
+                "has acknowledge_early and stable_offsets, but a replay could not repeat records "
+                "that were discarded before their position was committed; remove one of them"
+            )
+        self.origin = origin
+        self.acknowledge_early = acknowledge_early
         self.key = key or ""
         self.event_time = event_time or ""
         self.asked = asked
@@ -86,11 +83,20 @@ class Source(Service):
         """Register a callback that runs when the source's position is committed.
 
         Use it to acknowledge messages to an external queue. The callback takes `(position)` or
-        `(partition, position)`. Every record up to that position has been acknowledged. With stable
-        offsets, the position is the next offset to read.
+        `(partition, position)`, and optionally `ctx`, which is that of the generators. Every record
+        up to that position has been acknowledged. With stable offsets, the position is the next
+        offset to read.
+
+        It is also called when a partition is opened, with the position committed so far. It must
+        therefore accept a position that it has seen before, or that another process has yielded.
+        Never acknowledge up to `resume`, which can be ahead of the committed position.
         """
-        if len(inspect.signature(function).parameters) not in (1, 2):
-            raise self.refused("the ended callback must take (position) or (partition, position)")
+        asked = list(inspect.signature(function).parameters)
+        if len(asked) - (asked[-1:] == ["ctx"]) not in (1, 2) or "ctx" in asked[:-1]:
+            raise self.refused(
+                "the ended callback must take (position) or (partition, position), and "
+                "optionally ctx as its last parameter"
+            )
         self.on_ended = function
         return function
 
@@ -127,7 +133,28 @@ class Source(Service):
         description.no_partitions = not description.partitions
         description.stable_offsets = self.stable_offsets
         description.bounded = self.bounded
+        description.origin = self.origin
+        description.hears_early = self.acknowledge_early
         return description
+
+    def _checked_parameters(self, *, has_partitions: bool) -> set[str]:
+        asked = set(parameters(self))
+        if strangers := asked - {"resume", "partition", "ctx"}:
+            raise self.refused(
+                f"takes {', '.join(sorted(strangers))}, but a source can only take resume, "
+                "partition and ctx"
+            )
+        if "resume" not in asked:
+            raise self.refused(
+                "does not take resume, so it would repeat every record after a restart; add a "
+                "resume parameter"
+            )
+        if has_partitions and "partition" not in asked:
+            raise self.refused(
+                "has partitions but does not take partition, so every partition would read the "
+                "same records; add a partition parameter"
+            )
+        return asked
 
     def _checked(self, names: Iterable[str] | None) -> list[str]:
         if names is None:
@@ -166,6 +193,8 @@ class SourceDecorator:
         stable_offsets: bool = False,
         key: str | None = None,
         event_time: str | None = None,
+        origin: str = "",
+        acknowledge_early: bool = False,
     ) -> Callable[[Callable[..., Any]], Source]: ...
     def __call__(
         self,
@@ -180,6 +209,8 @@ class SourceDecorator:
         stable_offsets: bool = False,
         key: str | None = None,
         event_time: str | None = None,
+        origin: str = "",
+        acknowledge_early: bool = False,
     ) -> Source | Callable[[Callable[..., Any]], Source]:
         """Declare a source, which reads records from an external system.
 
@@ -201,6 +232,10 @@ class SourceDecorator:
         same rows at the same offsets, but may divide them into other tables. A source may also
         yield single records, provided that a replay yields the same offsets as single records. The
         rows' type is the source's name, unless you yield `Record(table, type=...)`.
+
+        A source may also yield `Advance(position)` to move its position without a record,
+        `Backlog(records)` to report its lag, and `Unreadable(data, reason), position` to
+        dead-letter input that it cannot parse.
 
         One generator runs per partition. Backpressure keeps it at most one batch ahead of the
         sidecar's credit. It is closed, and its `finally` blocks run, when the partition is
@@ -224,6 +259,11 @@ class SourceDecorator:
             key: The column of a table, or the field of a single record, that holds the key.
             event_time: The column or field that holds the event time: a timestamp with a time zone,
                 a date, or an ISO 8601 string with an offset.
+            origin: Identifies the input, such as a topic or a table. If it changes, the stage waits
+                for `conveyor seek` instead of applying the stored positions to other input.
+            acknowledge_early: If True, `Source.ended` is called as soon as records are
+                acknowledged, before their position is committed. Use it for a queue that redelivers
+                unacknowledged messages, and never for a source that needs `resume`.
 
         Raises:
             DefinitionError: The function cannot be used as a source.
@@ -239,6 +279,8 @@ class SourceDecorator:
                 stable_offsets=stable_offsets,
                 key=key,
                 event_time=event_time,
+                origin=origin,
+                acknowledge_early=acknowledge_early,
             )
 
         return declare if function is None else declare(function)

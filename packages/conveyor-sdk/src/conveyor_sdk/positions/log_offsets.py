@@ -70,15 +70,21 @@ class LogTracker:
 
     Attributes:
         gap_end: The end of a gap after the last record, until it is sent.
+        has_log: Whether the source's offsets are `LogOffset`s.
     """
 
     def __init__(self, on_gap: Callable[[int, Progress], None]) -> None:
         self.gap_end: Progress | None = None
+        self.has_log = False
         self._on_gap = on_gap
         self._log: Log | None = None
         self._latest = b""
         self._changes: deque[Progress] = deque()
         self._sent = b""
+
+    def identity_at(self, offset: object, stored: bytes) -> bytes:
+        """Return the identity of an offset's log, by default the latest or the stored one."""
+        return offset.log.identity if type(offset) is LogOffset else self._latest or stored
 
     def resume(self, offset: int, stored: bytes) -> LogOffset:
         """Return `resume` for a generator. `stored` is the identity in the stored position."""
@@ -89,7 +95,7 @@ class LogTracker:
     def follow(self, offset: LogOffset) -> None:
         """Track the offset of a yielded record."""
         if offset.log is not self._log:
-            self._log = offset.log
+            self._log, self.has_log = offset.log, True
             self._log.on_gap = self._on_gap
             self._change(Progress(int(offset), offset.log.identity))
 

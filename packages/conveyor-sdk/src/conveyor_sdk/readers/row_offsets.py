@@ -16,11 +16,15 @@ TEXT_CHARACTERS_MAX = 4000
 
 
 class BadRow(NamedTuple):
-    """A row that becomes a dead letter: its offset, what is wrong with it, and its content."""
+    """A row that becomes a dead letter: its offset, what is wrong with it, and its content.
+
+    `text` is an excerpt. `payload` is the whole row, if a redrive can send it as a record.
+    """
 
     offset: int
     reason: str
     text: str
+    payload: bytes = b""
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -17,7 +17,7 @@ class DeadLetter:
     Attributes:
         stage: The name of the service in which it failed.
         payload: The payload that the service received. Empty for a value that the source could not
-            encode.
+            encode, and the original bytes for `Unreadable` input.
         reason: The reason for the last failure.
         detail: The stack trace, if there was one, or an excerpt of the value that could not be
             encoded.
@@ -47,6 +47,7 @@ class PipelineRun:
         oversize: The records that exceeded the size limit, as the source reported them.
         positions: The committed position of each partition that was read. With several sources, a
             partition is named `SOURCE/PARTITION`.
+        backlogs: The last `Backlog` of each partition that reported one.
         source_failures: The reason for each partition that failed.
         crashes: The number of simulated crashes.
         seed: The seed that reproduces the crashes and disorder, or None if nothing was random.
@@ -61,3 +62,4 @@ class PipelineRun:
     source_failures: dict[str, str] = field(default_factory=dict)
     crashes: int = 0
     seed: int | None = None
+    backlogs: dict[str, int] = field(default_factory=dict)

@@ -93,14 +93,14 @@ class Run:
                 return
 
     async def _end(self) -> None:
-        """Send the end of input to each transform with `at_end`, until it emits nothing more."""
+        """Send the end of input to each stage with `at_end`, until it emits nothing more."""
         stages, body = self._stages, end_of_input(self._time.watermark)
         for place, stage in enumerate(self._services):
             if stage not in stages.ends:
                 continue
             # A new term, because the state may have seen the end of input in an earlier run.
             origin = Origin(PIPELINE, stage.name, "0", term=time_ns())
-            number, stages.gave = 0, True
+            number, stages.gave, stages.ending = 0, True, stage
             while stages.gave:
                 stages.gave = False
                 frame = from_records(body, write_u32([len(body)]), origin, [number])

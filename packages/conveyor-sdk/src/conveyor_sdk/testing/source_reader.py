@@ -31,6 +31,7 @@ from conveyor_sdk.testing.scenario import Scenario
 from conveyor_sdk.wire import closed_pb2, record_pb2, source_pb2, tables_pb2
 
 MESSAGES_MAX = 16
+_FEATURES = source_pb2.SourceFeature.values()[1:]
 EARLIEST = -(2**63)
 """The arrival time of records before their source has produced any event time."""
 
@@ -240,10 +241,11 @@ class SourceReader:
         partition = _OpenPartition(self._source, self._scenario, self._workers, name)
         partition.committed = position
         opening = source_pb2.OpenPartition(
-            partition=name, resume=position, assignment_term=1, cut_plan=plan
+            partition=name, resume=position, committed=position, assignment_term=1, cut_plan=plan
         )
         call = self._scenario.call(self._source.name, 1)
-        await partition.requests.put(source_pb2.ReadRequest(open=opening, call=call))
+        first = source_pb2.ReadRequest(open=opening, call=call, understands=_FEATURES)
+        await partition.requests.put(first)
         return partition
 
     async def _replay(self) -> None:
@@ -267,7 +269,7 @@ class SourceReader:
             if (batch := answer.batch) is not None:
                 partition.read += len(batch.offsets) + len(batch.oversize)
                 again.update(zip(batch.offsets, _bodies(batch), strict=True))
-            elif answer.progress is None:
+            elif answer.progress is None and answer.backlog is None:
                 why = why if answer.failure is None else answer.failure.reason
                 break
         if partition.read != wanted or any(
@@ -298,6 +300,10 @@ class SourceReader:
             await partition.requests.put(source_pb2.ReadRequest(credit=credit))
             answer = split_read_response(await partition.answers.get())
             if answer.progress is not None:
+                await self._advance(partition, answer.progress)
+                continue
+            if answer.backlog is not None:
+                self._result.backlogs[self._prefix + partition.name] = answer.backlog.records
                 continue
             if answer.failure is not None:
                 self._result.source_failures[self._prefix + partition.name] = answer.failure.reason
@@ -307,12 +313,24 @@ class SourceReader:
             partition.is_read = answer.batch is None or self._left() == 0
         return self._has_next()
 
+    async def _advance(self, partition: _OpenPartition, progress: source_pb2.LogProgress) -> None:
+        """Queue a position without records behind the batches that were read."""
+        position = progress.position
+        if self._source.stable_offsets:
+            position = progress.next_offset.to_bytes(8, "big")
+            read = partition.batches[-1].position if partition.batches else partition.committed
+            if progress.next_offset <= int.from_bytes(read, "big"):
+                return
+        partition.batches.append(_SourceBatch(0, position, 0))
+        await self._commit()
+
     def _add(self, partition: _OpenPartition, batch: SourceRecords) -> None:
         records = closed_pb2.RecordRun.FromString(batch.body).records
         stable = self._source.stable_offsets
         for unsent in batch.oversize:
             if unsent.reason:
-                letter = DeadLetter(self._source.name, b"", unsent.reason, unsent.detail, 0)
+                payload = record_pb2.Record.FromString(unsent.record).payload
+                letter = DeadLetter(self._source.name, payload, unsent.reason, unsent.detail, 0)
                 self._result.dead_letters.append(letter)
             else:
                 self._result.oversize.append(unsent)

@@ -46,6 +46,7 @@ class Stages:
         ends: The stages that await the end of input, each with the time up to which it has emitted
             its windows.
         gave: Whether the last end-of-input record produced any output.
+        ending: The stage that is receiving the end of input.
     """
 
     def __init__(
@@ -58,6 +59,7 @@ class Stages:
     ) -> None:
         self.ends: dict[CalledService, int | None] = {}
         self.gave = False
+        self.ending: CalledService | None = None
         self._stages = stages
         self._scenario = scenario
         self._workers = workers
@@ -188,6 +190,8 @@ class Stages:
         if self._scenario.duplicate:
             written = await self._call(stage, frame, attempt)
         failures = sink_pb2.SinkResponse.FromString(written).failures
+        if stage is self.ending:
+            return failures
         failed = {failure.index for failure in failures}
         self._written(frame.select([i for i in range(frame.count) if i not in failed]), stage)
         return failures

@@ -27,7 +27,7 @@ from conveyor_sdk.wire import source_pb2 as conveyor__sdk_dot_wire_dot_source__p
 from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x63onveyor_sdk/wire/closed.proto\x12\x13\x63onveyor.service.v1\x1a\x1e\x63onveyor_sdk/wire/record.proto\x1a\x1e\x63onveyor_sdk/wire/source.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"l\n\rClosedRequest\x12\'\n\x04\x63\x61ll\x18\x01 \x01(\x0b\x32\x19.conveyor.service.v1.Call\x12\x0f\n\x07records\x18\x02 \x03(\x0c\x12\x0f\n\x07lineage\x18\x03 \x01(\x0c\x12\x10\n\x08\x62\x61tch_id\x18\x04 \x01(\x04\"\xca\x01\n\x17\x43losedTransformResponse\x12\x0f\n\x07records\x18\x02 \x03(\x0c\x12\x0f\n\x07parents\x18\x03 \x03(\r\x12\x0e\n\x06routes\x18\x04 \x03(\t\x12.\n\x08\x66\x61ilures\x18\x05 \x03(\x0b\x32\x1c.conveyor.service.v1.Failure\x12\x10\n\x08\x62\x61tch_id\x18\x06 \x01(\x04\x12-\n\tgiven_out\x18\x07 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0c\n\x04rows\x18\x08 \x03(\r\"\xa9\x02\n\x12\x43losedReadResponse\x12\x37\n\x05\x62\x61tch\x18\x01 \x01(\x0b\x32&.conveyor.service.v1.ClosedSourceBatchH\x00\x12/\n\x07revoked\x18\x02 \x01(\x0b\x32\x1c.conveyor.service.v1.RevokedH\x00\x12\x31\n\x08\x66inished\x18\x03 \x01(\x0b\x32\x1d.conveyor.service.v1.FinishedH\x00\x12\x35\n\x07\x66\x61ilure\x18\x04 \x01(\x0b\x32\".conveyor.service.v1.SourceFailureH\x00\x12\x34\n\x08progress\x18\x05 \x01(\x0b\x32 .conveyor.service.v1.LogProgressH\x00\x42\t\n\x07message\"\xb0\x01\n\x11\x43losedSourceBatch\x12\x11\n\tpartition\x18\x01 \x01(\t\x12\x0f\n\x07records\x18\x02 \x03(\x0c\x12\x11\n\tpositions\x18\x03 \x03(\x0c\x12\x0f\n\x07offsets\x18\x04 \x03(\x04\x12/\n\x08oversize\x18\x05 \x03(\x0b\x32\x1d.conveyor.service.v1.Oversize\x12\x0c\n\x04rows\x18\x06 \x03(\r\x12\x14\n\x0c\x66irst_offset\x18\x07 \x01(\x04\"k\n\x11\x43losedPushRequest\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12\x0f\n\x07records\x18\x02 \x03(\x0c\x12\x0e\n\x06source\x18\x03 \x01(\t\x12\x11\n\tclient_id\x18\x04 \x01(\t\x12\x10\n\x08sequence\x18\x05 \x01(\x04\"\x1f\n\x0b\x42\x61tchAnswer\x12\x10\n\x08\x62\x61tch_id\x18\x06 \x01(\x04\"9\n\tRecordRun\x12,\n\x07records\x18\x02 \x03(\x0b\x32\x1b.conveyor.service.v1.Recordb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x63onveyor_sdk/wire/closed.proto\x12\x13\x63onveyor.service.v1\x1a\x1e\x63onveyor_sdk/wire/record.proto\x1a\x1e\x63onveyor_sdk/wire/source.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"l\n\rClosedRequest\x12\'\n\x04\x63\x61ll\x18\x01 \x01(\x0b\x32\x19.conveyor.service.v1.Call\x12\x0f\n\x07records\x18\x02 \x03(\x0c\x12\x0f\n\x07lineage\x18\x03 \x01(\x0c\x12\x10\n\x08\x62\x61tch_id\x18\x04 \x01(\x04\"\xca\x01\n\x17\x43losedTransformResponse\x12\x0f\n\x07records\x18\x02 \x03(\x0c\x12\x0f\n\x07parents\x18\x03 \x03(\r\x12\x0e\n\x06routes\x18\x04 \x03(\t\x12.\n\x08\x66\x61ilures\x18\x05 \x03(\x0b\x32\x1c.conveyor.service.v1.Failure\x12\x10\n\x08\x62\x61tch_id\x18\x06 \x01(\x04\x12-\n\tgiven_out\x18\x07 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0c\n\x04rows\x18\x08 \x03(\r\"\xe0\x02\n\x12\x43losedReadResponse\x12\x37\n\x05\x62\x61tch\x18\x01 \x01(\x0b\x32&.conveyor.service.v1.ClosedSourceBatchH\x00\x12/\n\x07revoked\x18\x02 \x01(\x0b\x32\x1c.conveyor.service.v1.RevokedH\x00\x12\x31\n\x08\x66inished\x18\x03 \x01(\x0b\x32\x1d.conveyor.service.v1.FinishedH\x00\x12\x35\n\x07\x66\x61ilure\x18\x04 \x01(\x0b\x32\".conveyor.service.v1.SourceFailureH\x00\x12\x34\n\x08progress\x18\x05 \x01(\x0b\x32 .conveyor.service.v1.LogProgressH\x00\x12\x35\n\x07\x62\x61\x63klog\x18\x06 \x01(\x0b\x32\".conveyor.service.v1.SourceBacklogH\x00\x42\t\n\x07message\"\xb0\x01\n\x11\x43losedSourceBatch\x12\x11\n\tpartition\x18\x01 \x01(\t\x12\x0f\n\x07records\x18\x02 \x03(\x0c\x12\x11\n\tpositions\x18\x03 \x03(\x0c\x12\x0f\n\x07offsets\x18\x04 \x03(\x04\x12/\n\x08oversize\x18\x05 \x03(\x0b\x32\x1d.conveyor.service.v1.Oversize\x12\x0c\n\x04rows\x18\x06 \x03(\r\x12\x14\n\x0c\x66irst_offset\x18\x07 \x01(\x04\"k\n\x11\x43losedPushRequest\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12\x0f\n\x07records\x18\x02 \x03(\x0c\x12\x0e\n\x06source\x18\x03 \x01(\t\x12\x11\n\tclient_id\x18\x04 \x01(\t\x12\x10\n\x08sequence\x18\x05 \x01(\x04\"\x1f\n\x0b\x42\x61tchAnswer\x12\x10\n\x08\x62\x61tch_id\x18\x06 \x01(\x04\"9\n\tRecordRun\x12,\n\x07records\x18\x02 \x03(\x0b\x32\x1b.conveyor.service.v1.Recordb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -39,13 +39,13 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_CLOSEDTRANSFORMRESPONSE']._serialized_start=263
   _globals['_CLOSEDTRANSFORMRESPONSE']._serialized_end=465
   _globals['_CLOSEDREADRESPONSE']._serialized_start=468
-  _globals['_CLOSEDREADRESPONSE']._serialized_end=765
-  _globals['_CLOSEDSOURCEBATCH']._serialized_start=768
-  _globals['_CLOSEDSOURCEBATCH']._serialized_end=944
-  _globals['_CLOSEDPUSHREQUEST']._serialized_start=946
-  _globals['_CLOSEDPUSHREQUEST']._serialized_end=1053
-  _globals['_BATCHANSWER']._serialized_start=1055
-  _globals['_BATCHANSWER']._serialized_end=1086
-  _globals['_RECORDRUN']._serialized_start=1088
-  _globals['_RECORDRUN']._serialized_end=1145
+  _globals['_CLOSEDREADRESPONSE']._serialized_end=820
+  _globals['_CLOSEDSOURCEBATCH']._serialized_start=823
+  _globals['_CLOSEDSOURCEBATCH']._serialized_end=999
+  _globals['_CLOSEDPUSHREQUEST']._serialized_start=1001
+  _globals['_CLOSEDPUSHREQUEST']._serialized_end=1108
+  _globals['_BATCHANSWER']._serialized_start=1110
+  _globals['_BATCHANSWER']._serialized_end=1141
+  _globals['_RECORDRUN']._serialized_start=1143
+  _globals['_RECORDRUN']._serialized_end=1200
 # @@protoc_insertion_point(module_scope)

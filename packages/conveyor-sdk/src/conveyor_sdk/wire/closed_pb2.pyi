@@ -107,6 +107,7 @@ class ClosedReadResponse(_message.Message):
     FINISHED_FIELD_NUMBER: _builtins.int
     FAILURE_FIELD_NUMBER: _builtins.int
     PROGRESS_FIELD_NUMBER: _builtins.int
+    BACKLOG_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def batch(self) -> Global___ClosedSourceBatch: ...
     @_builtins.property
@@ -117,6 +118,8 @@ class ClosedReadResponse(_message.Message):
     def failure(self) -> _source_pb2.SourceFailure: ...
     @_builtins.property
     def progress(self) -> _source_pb2.LogProgress: ...
+    @_builtins.property
+    def backlog(self) -> _source_pb2.SourceBacklog: ...
     def __init__(
         self,
         *,
@@ -125,12 +128,13 @@ class ClosedReadResponse(_message.Message):
         finished: _source_pb2.Finished | None = ...,
         failure: _source_pb2.SourceFailure | None = ...,
         progress: _source_pb2.LogProgress | None = ...,
+        backlog: _source_pb2.SourceBacklog | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["batch", b"batch", "failure", b"failure", "finished", b"finished", "message", b"message", "progress", b"progress", "revoked", b"revoked"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backlog", b"backlog", "batch", b"batch", "failure", b"failure", "finished", b"finished", "message", b"message", "progress", b"progress", "revoked", b"revoked"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch", b"batch", "failure", b"failure", "finished", b"finished", "message", b"message", "progress", b"progress", "revoked", b"revoked"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog", b"backlog", "batch", b"batch", "failure", b"failure", "finished", b"finished", "message", b"message", "progress", b"progress", "revoked", b"revoked"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["batch", "revoked", "finished", "failure", "progress"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["batch", "revoked", "finished", "failure", "progress", "backlog"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 

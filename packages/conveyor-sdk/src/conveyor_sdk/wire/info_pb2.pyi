@@ -254,7 +254,7 @@ class ServiceDescription(_message.Message):
     """
     bounded: _builtins.bool
     """Sources only: the partitions are finite. A sidecar also sets it when it registers a
-    `hears_of_end` transform with the routers.
+    `hears_of_end` transform or sink with the routers.
     """
     idempotent: _builtins.bool
     """Sinks only: writing the same record ID twice has the effect of one write."""
@@ -265,9 +265,9 @@ class ServiceDescription(_message.Message):
     push: _builtins.bool
     """Sources only: the process pushes records to the sidecar's Ingress, and Read is not called."""
     hears_of_end: _builtins.bool
-    """Transforms only: once all upstream sources have finished, the transform receives a record of
-    type conveyor.end-of-input without a payload. That record is repeated for as long as it
-    produces output.
+    """Transforms and sinks: once all upstream sources have finished, each instance receives a record
+    of type conveyor.end-of-input without a payload. That record is repeated until it succeeds, and
+    for as long as it produces output.
     """
     database: _builtins.str
     """Transactional services only: identifies the database that holds the deduplication records and

@@ -27,35 +27,39 @@ from conveyor_sdk.wire import record_pb2 as conveyor__sdk_dot_wire_dot_record__p
 from conveyor_sdk.wire import tables_pb2 as conveyor__sdk_dot_wire_dot_tables__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x63onveyor_sdk/wire/source.proto\x12\x13\x63onveyor.service.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1e\x63onveyor_sdk/wire/record.proto\x1a\x1e\x63onveyor_sdk/wire/tables.proto\"\x89\x02\n\x0bReadRequest\x12\x32\n\x04open\x18\x01 \x01(\x0b\x32\".conveyor.service.v1.OpenPartitionH\x00\x12-\n\x06\x63redit\x18\x02 \x01(\x0b\x32\x1b.conveyor.service.v1.CreditH\x00\x12+\n\x05\x65nded\x18\x03 \x01(\x0b\x32\x1a.conveyor.service.v1.EndedH\x00\x12\x36\n\x06revoke\x18\x04 \x01(\x0b\x32$.conveyor.service.v1.RevokePartitionH\x00\x12\'\n\x04\x63\x61ll\x18\x05 \x01(\x0b\x32\x19.conveyor.service.v1.CallB\t\n\x07message\"\xa5\x01\n\rOpenPartition\x12\x11\n\tpartition\x18\x01 \x01(\t\x12\x0e\n\x06resume\x18\x02 \x01(\x0c\x12\x17\n\x0f\x61ssignment_term\x18\x03 \x01(\x04\x12\x12\n\nfrom_start\x18\x04 \x01(\x08\x12\x14\n\x0clog_identity\x18\x05 \x01(\x0c\x12.\n\x08\x63ut_plan\x18\x06 \x01(\x0b\x32\x1c.conveyor.service.v1.CutPlan\",\n\x05\x45nded\x12\x11\n\tpartition\x18\x01 \x01(\t\x12\x10\n\x08position\x18\x02 \x01(\x0c\"$\n\x0fRevokePartition\x12\x11\n\tpartition\x18\x01 \x01(\t\"\x9d\x02\n\x0cReadResponse\x12\x31\n\x05\x62\x61tch\x18\x01 \x01(\x0b\x32 .conveyor.service.v1.SourceBatchH\x00\x12/\n\x07revoked\x18\x02 \x01(\x0b\x32\x1c.conveyor.service.v1.RevokedH\x00\x12\x31\n\x08\x66inished\x18\x03 \x01(\x0b\x32\x1d.conveyor.service.v1.FinishedH\x00\x12\x35\n\x07\x66\x61ilure\x18\x04 \x01(\x0b\x32\".conveyor.service.v1.SourceFailureH\x00\x12\x34\n\x08progress\x18\x05 \x01(\x0b\x32 .conveyor.service.v1.LogProgressH\x00\x42\t\n\x07message\"\xc7\x01\n\x0bSourceBatch\x12\x11\n\tpartition\x18\x01 \x01(\t\x12,\n\x07records\x18\x02 \x03(\x0b\x32\x1b.conveyor.service.v1.Record\x12\x11\n\tpositions\x18\x03 \x03(\x0c\x12\x0f\n\x07offsets\x18\x04 \x03(\x04\x12/\n\x08oversize\x18\x05 \x03(\x0b\x32\x1d.conveyor.service.v1.Oversize\x12\x0c\n\x04rows\x18\x06 \x03(\r\x12\x14\n\x0c\x66irst_offset\x18\x07 \x01(\x04\"z\n\x08Oversize\x12\x0e\n\x06\x62\x65\x66ore\x18\x01 \x01(\r\x12\x10\n\x08position\x18\x02 \x01(\x0c\x12\x0c\n\x04size\x18\x03 \x01(\x04\x12\x0e\n\x06sha256\x18\x04 \x01(\x0c\x12\x0e\n\x06offset\x18\x05 \x01(\x04\x12\x0e\n\x06reason\x18\x06 \x01(\t\x12\x0e\n\x06\x64\x65tail\x18\x07 \x01(\t\"K\n\x0bLogProgress\x12\x11\n\tpartition\x18\x01 \x01(\t\x12\x14\n\x0clog_identity\x18\x02 \x01(\x0c\x12\x13\n\x0bnext_offset\x18\x03 \x01(\x04\".\n\x07Revoked\x12\x11\n\tpartition\x18\x01 \x01(\t\x12\x10\n\x08position\x18\x02 \x01(\x0c\"\x1d\n\x08\x46inished\x12\x11\n\tpartition\x18\x01 \x01(\t\"\x92\x01\n\rSourceFailure\x12\x11\n\tpartition\x18\x01 \x01(\t\x12.\n\x04kind\x18\x02 \x01(\x0e\x32 .conveyor.service.v1.FailureKind\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12.\n\x0bretry_after\x18\x04 \x01(\x0b\x32\x19.google.protobuf.Duration2Y\n\x06Source\x12O\n\x04Read\x12 .conveyor.service.v1.ReadRequest\x1a!.conveyor.service.v1.ReadResponse(\x01\x30\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x63onveyor_sdk/wire/source.proto\x12\x13\x63onveyor.service.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1e\x63onveyor_sdk/wire/record.proto\x1a\x1e\x63onveyor_sdk/wire/tables.proto\"\xc2\x02\n\x0bReadRequest\x12\x32\n\x04open\x18\x01 \x01(\x0b\x32\".conveyor.service.v1.OpenPartitionH\x00\x12-\n\x06\x63redit\x18\x02 \x01(\x0b\x32\x1b.conveyor.service.v1.CreditH\x00\x12+\n\x05\x65nded\x18\x03 \x01(\x0b\x32\x1a.conveyor.service.v1.EndedH\x00\x12\x36\n\x06revoke\x18\x04 \x01(\x0b\x32$.conveyor.service.v1.RevokePartitionH\x00\x12\'\n\x04\x63\x61ll\x18\x05 \x01(\x0b\x32\x19.conveyor.service.v1.Call\x12\x37\n\x0bunderstands\x18\x06 \x03(\x0e\x32\".conveyor.service.v1.SourceFeatureB\t\n\x07message\"\xb8\x01\n\rOpenPartition\x12\x11\n\tpartition\x18\x01 \x01(\t\x12\x0e\n\x06resume\x18\x02 \x01(\x0c\x12\x17\n\x0f\x61ssignment_term\x18\x03 \x01(\x04\x12\x12\n\nfrom_start\x18\x04 \x01(\x08\x12\x14\n\x0clog_identity\x18\x05 \x01(\x0c\x12.\n\x08\x63ut_plan\x18\x06 \x01(\x0b\x32\x1c.conveyor.service.v1.CutPlan\x12\x11\n\tcommitted\x18\x07 \x01(\x0c\",\n\x05\x45nded\x12\x11\n\tpartition\x18\x01 \x01(\t\x12\x10\n\x08position\x18\x02 \x01(\x0c\"$\n\x0fRevokePartition\x12\x11\n\tpartition\x18\x01 \x01(\t\"\xd4\x02\n\x0cReadResponse\x12\x31\n\x05\x62\x61tch\x18\x01 \x01(\x0b\x32 .conveyor.service.v1.SourceBatchH\x00\x12/\n\x07revoked\x18\x02 \x01(\x0b\x32\x1c.conveyor.service.v1.RevokedH\x00\x12\x31\n\x08\x66inished\x18\x03 \x01(\x0b\x32\x1d.conveyor.service.v1.FinishedH\x00\x12\x35\n\x07\x66\x61ilure\x18\x04 \x01(\x0b\x32\".conveyor.service.v1.SourceFailureH\x00\x12\x34\n\x08progress\x18\x05 \x01(\x0b\x32 .conveyor.service.v1.LogProgressH\x00\x12\x35\n\x07\x62\x61\x63klog\x18\x06 \x01(\x0b\x32\".conveyor.service.v1.SourceBacklogH\x00\x42\t\n\x07message\"\xc7\x01\n\x0bSourceBatch\x12\x11\n\tpartition\x18\x01 \x01(\t\x12,\n\x07records\x18\x02 \x03(\x0b\x32\x1b.conveyor.service.v1.Record\x12\x11\n\tpositions\x18\x03 \x03(\x0c\x12\x0f\n\x07offsets\x18\x04 \x03(\x04\x12/\n\x08oversize\x18\x05 \x03(\x0b\x32\x1d.conveyor.service.v1.Oversize\x12\x0c\n\x04rows\x18\x06 \x03(\r\x12\x14\n\x0c\x66irst_offset\x18\x07 \x01(\x04\"\x8a\x01\n\x08Oversize\x12\x0e\n\x06\x62\x65\x66ore\x18\x01 \x01(\r\x12\x10\n\x08position\x18\x02 \x01(\x0c\x12\x0c\n\x04size\x18\x03 \x01(\x04\x12\x0e\n\x06sha256\x18\x04 \x01(\x0c\x12\x0e\n\x06offset\x18\x05 \x01(\x04\x12\x0e\n\x06reason\x18\x06 \x01(\t\x12\x0e\n\x06\x64\x65tail\x18\x07 \x01(\t\x12\x0e\n\x06record\x18\x08 \x01(\x0c\"]\n\x0bLogProgress\x12\x11\n\tpartition\x18\x01 \x01(\t\x12\x14\n\x0clog_identity\x18\x02 \x01(\x0c\x12\x13\n\x0bnext_offset\x18\x03 \x01(\x04\x12\x10\n\x08position\x18\x04 \x01(\x0c\"3\n\rSourceBacklog\x12\x11\n\tpartition\x18\x01 \x01(\t\x12\x0f\n\x07records\x18\x02 \x01(\x04\".\n\x07Revoked\x12\x11\n\tpartition\x18\x01 \x01(\t\x12\x10\n\x08position\x18\x02 \x01(\x0c\"\x1d\n\x08\x46inished\x12\x11\n\tpartition\x18\x01 \x01(\t\"\x92\x01\n\rSourceFailure\x12\x11\n\tpartition\x18\x01 \x01(\t\x12.\n\x04kind\x18\x02 \x01(\x0e\x32 .conveyor.service.v1.FailureKind\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12.\n\x0bretry_after\x18\x04 \x01(\x0b\x32\x19.google.protobuf.Duration*\x95\x01\n\rSourceFeature\x12\x1e\n\x1aSOURCE_FEATURE_UNSPECIFIED\x10\x00\x12$\n SOURCE_FEATURE_PROGRESS_POSITION\x10\x01\x12\x1a\n\x16SOURCE_FEATURE_BACKLOG\x10\x02\x12\"\n\x1eSOURCE_FEATURE_OVERSIZE_RECORD\x10\x03\x32Y\n\x06Source\x12O\n\x04Read\x12 .conveyor.service.v1.ReadRequest\x1a!.conveyor.service.v1.ReadResponse(\x01\x30\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'conveyor_sdk.wire.source_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
+  _globals['_SOURCEFEATURE']._serialized_start=1810
+  _globals['_SOURCEFEATURE']._serialized_end=1959
   _globals['_READREQUEST']._serialized_start=152
-  _globals['_READREQUEST']._serialized_end=417
-  _globals['_OPENPARTITION']._serialized_start=420
-  _globals['_OPENPARTITION']._serialized_end=585
-  _globals['_ENDED']._serialized_start=587
-  _globals['_ENDED']._serialized_end=631
-  _globals['_REVOKEPARTITION']._serialized_start=633
-  _globals['_REVOKEPARTITION']._serialized_end=669
-  _globals['_READRESPONSE']._serialized_start=672
-  _globals['_READRESPONSE']._serialized_end=957
-  _globals['_SOURCEBATCH']._serialized_start=960
-  _globals['_SOURCEBATCH']._serialized_end=1159
-  _globals['_OVERSIZE']._serialized_start=1161
-  _globals['_OVERSIZE']._serialized_end=1283
-  _globals['_LOGPROGRESS']._serialized_start=1285
-  _globals['_LOGPROGRESS']._serialized_end=1360
-  _globals['_REVOKED']._serialized_start=1362
-  _globals['_REVOKED']._serialized_end=1408
-  _globals['_FINISHED']._serialized_start=1410
-  _globals['_FINISHED']._serialized_end=1439
-  _globals['_SOURCEFAILURE']._serialized_start=1442
-  _globals['_SOURCEFAILURE']._serialized_end=1588
-  _globals['_SOURCE']._serialized_start=1590
-  _globals['_SOURCE']._serialized_end=1679
+  _globals['_READREQUEST']._serialized_end=474
+  _globals['_OPENPARTITION']._serialized_start=477
+  _globals['_OPENPARTITION']._serialized_end=661
+  _globals['_ENDED']._serialized_start=663
+  _globals['_ENDED']._serialized_end=707
+  _globals['_REVOKEPARTITION']._serialized_start=709
+  _globals['_REVOKEPARTITION']._serialized_end=745
+  _globals['_READRESPONSE']._serialized_start=748
+  _globals['_READRESPONSE']._serialized_end=1088
+  _globals['_SOURCEBATCH']._serialized_start=1091
+  _globals['_SOURCEBATCH']._serialized_end=1290
+  _globals['_OVERSIZE']._serialized_start=1293
+  _globals['_OVERSIZE']._serialized_end=1431
+  _globals['_LOGPROGRESS']._serialized_start=1433
+  _globals['_LOGPROGRESS']._serialized_end=1526
+  _globals['_SOURCEBACKLOG']._serialized_start=1528
+  _globals['_SOURCEBACKLOG']._serialized_end=1579
+  _globals['_REVOKED']._serialized_start=1581
+  _globals['_REVOKED']._serialized_end=1627
+  _globals['_FINISHED']._serialized_start=1629
+  _globals['_FINISHED']._serialized_end=1658
+  _globals['_SOURCEFAILURE']._serialized_start=1661
+  _globals['_SOURCEFAILURE']._serialized_end=1807
+  _globals['_SOURCE']._serialized_start=1961
+  _globals['_SOURCE']._serialized_end=2050
 # @@protoc_insertion_point(module_scope)

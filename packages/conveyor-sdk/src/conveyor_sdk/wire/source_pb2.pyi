@@ -10,6 +10,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import duration_pb2 as _duration_pb2
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -21,6 +22,31 @@ else:
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class _SourceFeature:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _SourceFeatureEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_SourceFeature.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    SOURCE_FEATURE_UNSPECIFIED: _SourceFeature.ValueType  # 0
+    SOURCE_FEATURE_PROGRESS_POSITION: _SourceFeature.ValueType  # 1
+    """`LogProgress.position`."""
+    SOURCE_FEATURE_BACKLOG: _SourceFeature.ValueType  # 2
+    """`ReadResponse.backlog`."""
+    SOURCE_FEATURE_OVERSIZE_RECORD: _SourceFeature.ValueType  # 3
+    """`Oversize.record`."""
+
+class SourceFeature(_SourceFeature, metaclass=_SourceFeatureEnumTypeWrapper): ...
+
+SOURCE_FEATURE_UNSPECIFIED: SourceFeature.ValueType  # 0
+SOURCE_FEATURE_PROGRESS_POSITION: SourceFeature.ValueType  # 1
+"""`LogProgress.position`."""
+SOURCE_FEATURE_BACKLOG: SourceFeature.ValueType  # 2
+"""`ReadResponse.backlog`."""
+SOURCE_FEATURE_OVERSIZE_RECORD: SourceFeature.ValueType  # 3
+"""`Oversize.record`."""
+Global___SourceFeature: _TypeAlias = SourceFeature  # noqa: Y015
+
 @_typing.final
 class ReadRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
@@ -30,6 +56,7 @@ class ReadRequest(_message.Message):
     ENDED_FIELD_NUMBER: _builtins.int
     REVOKE_FIELD_NUMBER: _builtins.int
     CALL_FIELD_NUMBER: _builtins.int
+    UNDERSTANDS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def open(self) -> Global___OpenPartition: ...
     @_builtins.property
@@ -42,6 +69,10 @@ class ReadRequest(_message.Message):
     def call(self) -> _record_pb2.Call:
         """Set in the first message."""
 
+    @_builtins.property
+    def understands(self) -> _containers.RepeatedScalarFieldContainer[Global___SourceFeature.ValueType]:
+        """Set in the first message. The source must not use a feature that is not listed."""
+
     def __init__(
         self,
         *,
@@ -50,10 +81,11 @@ class ReadRequest(_message.Message):
         ended: Global___Ended | None = ...,
         revoke: Global___RevokePartition | None = ...,
         call: _record_pb2.Call | None = ...,
+        understands: _abc.Iterable[Global___SourceFeature.ValueType] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["call", b"call", "credit", b"credit", "ended", b"ended", "message", b"message", "open", b"open", "revoke", b"revoke"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["call", b"call", "credit", b"credit", "ended", b"ended", "message", b"message", "open", b"open", "revoke", b"revoke"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["call", b"call", "credit", b"credit", "ended", b"ended", "message", b"message", "open", b"open", "revoke", b"revoke", "understands", b"understands"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["open", "credit", "ended", "revoke"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
@@ -71,12 +103,17 @@ class OpenPartition(_message.Message):
     FROM_START_FIELD_NUMBER: _builtins.int
     LOG_IDENTITY_FIELD_NUMBER: _builtins.int
     CUT_PLAN_FIELD_NUMBER: _builtins.int
+    COMMITTED_FIELD_NUMBER: _builtins.int
     partition: _builtins.str
     resume: _builtins.bytes
     assignment_term: _builtins.int
     from_start: _builtins.bool
     log_identity: _builtins.bytes
     """The `LogProgress.log_identity` that applies to `resume`."""
+    committed: _builtins.bytes
+    """Treat it like an `Ended`, which is lost if its stream breaks. Empty if there is none. `resume`
+    can be further ahead, so never discard records up to `resume`.
+    """
     @_builtins.property
     def cut_plan(self) -> _tables_pb2.CutPlan:
         """Applies to the rows from `resume` on."""
@@ -90,10 +127,11 @@ class OpenPartition(_message.Message):
         from_start: _builtins.bool = ...,
         log_identity: _builtins.bytes = ...,
         cut_plan: _tables_pb2.CutPlan | None = ...,
+        committed: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["cut_plan", b"cut_plan"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_term", b"assignment_term", "cut_plan", b"cut_plan", "from_start", b"from_start", "log_identity", b"log_identity", "partition", b"partition", "resume", b"resume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_term", b"assignment_term", "committed", b"committed", "cut_plan", b"cut_plan", "from_start", b"from_start", "log_identity", b"log_identity", "partition", b"partition", "resume", b"resume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -101,7 +139,9 @@ Global___OpenPartition: _TypeAlias = OpenPartition  # noqa: Y015
 
 @_typing.final
 class Ended(_message.Message):
-    """All records up to this position are acknowledged and committed, so the source may discard them."""
+    """All records up to this position are acknowledged and committed, so the source may discard them.
+    With `hears_early`, they are acknowledged but may not be committed yet.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -151,6 +191,7 @@ class ReadResponse(_message.Message):
     FINISHED_FIELD_NUMBER: _builtins.int
     FAILURE_FIELD_NUMBER: _builtins.int
     PROGRESS_FIELD_NUMBER: _builtins.int
+    BACKLOG_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def batch(self) -> Global___SourceBatch: ...
     @_builtins.property
@@ -161,6 +202,8 @@ class ReadResponse(_message.Message):
     def failure(self) -> Global___SourceFailure: ...
     @_builtins.property
     def progress(self) -> Global___LogProgress: ...
+    @_builtins.property
+    def backlog(self) -> Global___SourceBacklog: ...
     def __init__(
         self,
         *,
@@ -169,12 +212,13 @@ class ReadResponse(_message.Message):
         finished: Global___Finished | None = ...,
         failure: Global___SourceFailure | None = ...,
         progress: Global___LogProgress | None = ...,
+        backlog: Global___SourceBacklog | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["batch", b"batch", "failure", b"failure", "finished", b"finished", "message", b"message", "progress", b"progress", "revoked", b"revoked"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backlog", b"backlog", "batch", b"batch", "failure", b"failure", "finished", b"finished", "message", b"message", "progress", b"progress", "revoked", b"revoked"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch", b"batch", "failure", b"failure", "finished", b"finished", "message", b"message", "progress", b"progress", "revoked", b"revoked"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog", b"backlog", "batch", b"batch", "failure", b"failure", "finished", b"finished", "message", b"message", "progress", b"progress", "revoked", b"revoked"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["batch", "revoked", "finished", "failure", "progress"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["batch", "revoked", "finished", "failure", "progress", "backlog"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -243,7 +287,7 @@ Global___SourceBatch: _TypeAlias = SourceBatch  # noqa: Y015
 class Oversize(_message.Message):
     """A placeholder for a record that cannot be sent; it becomes a dead letter. The record preceded
     records[before], or came last if `before` equals the number of records. List placeholders in
-    order. Each uses one record and zero bytes of credit.
+    order. Each uses one record of credit, and as many bytes as its `record` has.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -255,6 +299,7 @@ class Oversize(_message.Message):
     OFFSET_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
     DETAIL_FIELD_NUMBER: _builtins.int
+    RECORD_FIELD_NUMBER: _builtins.int
     before: _builtins.int
     position: _builtins.bytes
     size: _builtins.int
@@ -266,6 +311,10 @@ class Oversize(_message.Message):
     """Why the record cannot be serialized, such as invalid JSON. Empty if it is too large."""
     detail: _builtins.str
     """The record's value, truncated, to help an operator find it."""
+    record: _builtins.bytes
+    """Only with `reason`: a serialized `Record` with the input that the source could not parse. The
+    dead letter keeps it, and can be redriven. The size limit of a record applies.
+    """
     def __init__(
         self,
         *,
@@ -276,10 +325,11 @@ class Oversize(_message.Message):
         offset: _builtins.int = ...,
         reason: _builtins.str = ...,
         detail: _builtins.str = ...,
+        record: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["before", b"before", "detail", b"detail", "offset", b"offset", "position", b"position", "reason", b"reason", "sha256", b"sha256", "size", b"size"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["before", b"before", "detail", b"detail", "offset", b"offset", "position", b"position", "reason", b"reason", "record", b"record", "sha256", b"sha256", "size", b"size"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -287,8 +337,9 @@ Global___Oversize: _TypeAlias = Oversize  # noqa: Y015
 
 @_typing.final
 class LogProgress(_message.Message):
-    """Optional, and valid only with `stable_offsets`. It uses no credit. Sidecars before 0.3.0 ignore
-    it.
+    """Moves a partition's position without a record. Optional, and uses no credit. Sidecars before 0.3.0
+    ignore it. A source with `stable_offsets` uses `log_identity` and `next_offset`; any other source
+    uses `position`.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -296,6 +347,7 @@ class LogProgress(_message.Message):
     PARTITION_FIELD_NUMBER: _builtins.int
     LOG_IDENTITY_FIELD_NUMBER: _builtins.int
     NEXT_OFFSET_FIELD_NUMBER: _builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
     partition: _builtins.str
     log_identity: _builtins.bytes
     """Identifies the log that the following offsets refer to, such as a Kafka topic ID. Opaque and at
@@ -306,20 +358,49 @@ class LogProgress(_message.Message):
     """If not 0, every record below this offset has been sent. The position advances to it once they
     are acknowledged.
     """
+    position: _builtins.bytes
+    """Where to resume after everything that has been sent. It is committed once that is acknowledged."""
     def __init__(
         self,
         *,
         partition: _builtins.str = ...,
         log_identity: _builtins.bytes = ...,
         next_offset: _builtins.int = ...,
+        position: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["log_identity", b"log_identity", "next_offset", b"next_offset", "partition", b"partition"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["log_identity", b"log_identity", "next_offset", b"next_offset", "partition", b"partition", "position", b"position"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___LogProgress: _TypeAlias = LogProgress  # noqa: Y015
+
+@_typing.final
+class SourceBacklog(_message.Message):
+    """How many records the source has yet to read in a partition, for status and metrics. It may be an
+    estimate. Optional, and uses no credit.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARTITION_FIELD_NUMBER: _builtins.int
+    RECORDS_FIELD_NUMBER: _builtins.int
+    partition: _builtins.str
+    records: _builtins.int
+    def __init__(
+        self,
+        *,
+        partition: _builtins.str = ...,
+        records: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["partition", b"partition", "records", b"records"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SourceBacklog: _TypeAlias = SourceBacklog  # noqa: Y015
 
 @_typing.final
 class Revoked(_message.Message):

@@ -75,6 +75,14 @@ class Cutter:
         if self._ranges and offset >= self._ranges[0][0]:
             raise self.changed(f"offset {offset} is now a single record or a bad row")
 
+    def allows_gap(self, end: int) -> bool:
+        """Return whether the position may move to `end`, which must be outside planned tables."""
+        if not self._ranges or end <= self._ranges[0][0]:
+            return True
+        if end >= self._ranges[0][1]:
+            raise self.changed(f"there is no row at offset {self._ranges[0][1] - 1} now")
+        return False
+
     def end(self) -> None:
         """Check the end of a bounded partition."""
         if self._ranges:

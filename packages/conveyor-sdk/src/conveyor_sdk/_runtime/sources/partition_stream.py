@@ -12,7 +12,10 @@ module.
 
 A record above the size limit is replaced by its size, digest and position (`Oversize`), so that it
 is reported and the source continues. A value that cannot be encoded is handled likewise, and its
-dead letter names the offending field and shows the value.
+dead letter names the offending field and shows the value (`placeholders.py`).
+
+An `Advance` is sent after all earlier records, unless a later record or `Advance` replaces it.
+A `Backlog` is sent before the next batch. Neither needs credit.
 
 Tables pass through `table_queue.py`, and each of their cuts is a batch of its own.
 
@@ -24,16 +27,17 @@ partition. An unbounded one is restarted a second later, without the sidecar not
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Container
 from contextlib import aclosing
 from datetime import timedelta
+from numbers import Integral
 from typing import Any
 from weakref import WeakKeyDictionary
 
 from conveyor_sdk._runtime.sources.credit import Credit
 from conveyor_sdk._runtime.sources.loop_share import LoopShare
+from conveyor_sdk._runtime.sources.placeholders import Placeholders
 from conveyor_sdk._runtime.sources.record_items import take_record
 from conveyor_sdk._runtime.sources.row_fields import with_row_fields
 from conveyor_sdk._runtime.sources.table_queue import TableQueue, holds_table
@@ -48,11 +52,12 @@ from conveyor_sdk.carrier.columns import varint
 from conveyor_sdk.carrier.record_run import NOT_TAKEN, TAKEN
 from conveyor_sdk.context import Context
 from conveyor_sdk.errors import CodecError, Outcome
-from conveyor_sdk.handlers.calls.failures import handler_errors, kind_of, meant, valid_text
+from conveyor_sdk.handlers.calls.failures import handler_errors, kind_of, meant
 from conveyor_sdk.handlers.sources import Source
 from conveyor_sdk.positions.log_offsets import LogOffset, LogTracker, Progress
 from conveyor_sdk.positions.position import checked_offset, log_identity
-from conveyor_sdk.record import PAYLOAD_BYTES_MAX, Record, in_source, other_fields, to_wire
+from conveyor_sdk.record import PAYLOAD_BYTES_MAX, Record, in_source, other_fields
+from conveyor_sdk.source_events import Advance, Backlog, Unreadable
 from conveyor_sdk.values.codec import encode, with_payload
 from conveyor_sdk.values.json_forms import depicted
 from conveyor_sdk.wire import closed_pb2, record_pb2, source_pb2, tables_pb2
@@ -68,6 +73,9 @@ WAITING_MAX = 32
 """While more partitions than this wait for credit, batches stay small to save memory."""
 REOPEN_AFTER_S = 1.0
 """The delay before an unbounded source's generator is restarted after it returns."""
+_BACKLOG_MAX = 2**63 - 1
+_EXCERPT_BYTES = 4000
+_EVENTS = frozenset({Advance, Backlog, Unreadable})
 _log = logging.getLogger("conveyor_sdk.partition_stream")
 
 _troubles: WeakKeyDictionary[Source, dict[str, str]] = WeakKeyDictionary()
@@ -90,6 +98,7 @@ class PartitionStream:
         *,
         table_output: int = 0,
         plan: tables_pb2.CutPlan | None = None,
+        understood: Container[int] = (),
     ) -> None:
         self.name = name
         self.position = resume
@@ -105,13 +114,19 @@ class PartitionStream:
         self._stored_identity = log_identity(resume)
         self._logs: LogTracker | None = None
         self._resumed_at = -1
-        self._last_sent_at = 0.0
+        self._last_sent_at = self._last_event_at = 0.0
         self._linger: asyncio.TimerHandle | None = None
         self._ready = asyncio.Event()
         self._room = asyncio.Event()
         self._tables = TableQueue(source, self._run, self._sent_some, table_output, plan, resume)
         self._exhausted = False
-        self._unfit_said = False
+        self._understood = understood
+        keeps_records = source_pb2.SOURCE_FEATURE_OVERSIZE_RECORD in understood
+        self._placeholders = Placeholders(source, name, self._run, keeps_records=keeps_records)
+        self._advanced_to: bytes | None = None
+        """The opaque position of an unsent `Advance`. It applies while it is `_last_mark`."""
+        self._backlog: int | None = None
+        self._sent_backlog: int | None = None
         self._writing = False
         self._stopping = False
         self._interrupted = False
@@ -201,7 +216,7 @@ class PartitionStream:
                 if taken == TAKEN:
                     continue
                 if taken == NOT_TAKEN and not self._take(item):
-                    await self._take_table(item)
+                    await self._take_other(item)
                     is_direct = stable and not (has_columns or self._tables.cutter.expects_tables)
                 if run.count == 1:
                     self._wake_sender()
@@ -219,17 +234,75 @@ class PartitionStream:
         self._room.clear()
         await self._room.wait()
 
-    async def _take_table(self, item: Any) -> None:
-        value, position = item
+    async def _take_other(self, item: Any) -> None:
+        """Handle a yielded item that is not a single record."""
+        match item:
+            case Advance(position):
+                self._advance(position)
+            case Backlog(records):
+                self._note_backlog(records)
+            case (Unreadable() as unreadable, position):
+                await self._take_unreadable(unreadable, position)
+            case (Advance() | Backlog() as event, _):
+                raise TypeError(f"yield {type(event).__name__}(...) alone, without a position")
+            case (value, position):
+                await self._take_table(value, position)
+
+    def _advance(self, position: object) -> None:
+        if self._source.stable_offsets:
+            self._advance_offset(position)
+        elif (mark := self._source.positions.encode(position)) != self._last_mark:
+            self._last_mark = mark
+            if source_pb2.SOURCE_FEATURE_PROGRESS_POSITION in self._understood:
+                self._advanced_to = mark
+                self._wake_idle_sender()
+
+    def _advance_offset(self, position: object) -> None:
+        offset = checked_offset(position)
+        reached = max(self._run.last + 1, self._resumed_at)
+        if offset < reached:
+            raise ValueError(
+                f"Advance({offset}) would move the position back from {reached}; with "
+                "stable_offsets it takes the next offset to read"
+            )
+        if offset > reached and self._tables.cutter.allows_gap(offset):
+            logs = self._tracker()
+            self._run.last = offset - 1
+            logs.skip(Progress(offset, logs.identity_at(position, self._stored_identity)))
+            self._wake_idle_sender()
+
+    def _note_backlog(self, records: object) -> None:
+        if not isinstance(records, Integral):
+            raise TypeError(f"Backlog takes a number of records, not {depicted(records)}")
+        if source_pb2.SOURCE_FEATURE_BACKLOG in self._understood:
+            # An estimate can be negative, for example if it uses a cached end offset.
+            self._backlog = min(max(int(records), 0), _BACKLOG_MAX)
+            self._wake_idle_sender()
+
+    async def _take_unreadable(self, unreadable: Unreadable, position: object) -> None:
+        record = self._placeholders.record_of(unreadable, position)
+        while not self._placeholders.has_room_for(record):
+            await self._sent_some()
+        mark = self._last_mark = self._mark(position)
+        if self._tables.cutter.expects_tables:
+            self._tables.cutter.record(self._run.last)
+        data = unreadable.data.value if isinstance(unreadable.data, Record) else unreadable.data
+        excerpt = data[:_EXCERPT_BYTES].decode(errors="replace")
+        reason = str(unreadable.reason) or "the source cannot parse this input"
+        self._placeholders.add(position, reason, excerpt, record)
+        self._run.marks.append(mark)
+
+    async def _take_table(self, value: object, position: object) -> None:
         if type(position) is LogOffset:
             self._tracker().follow(position)
-        await self._tables.put(value, position, self._unsent)
+        await self._tables.put(value, position, self._placeholders)
         self._ready.set()
 
     def _resume_offset(self, offset: int) -> int:
         """Return `resume`, with its log if the source may have one."""
         self._resumed_at = offset
-        if self._logs is None and not (self._stored_identity or self._source.offsets_have_gaps):
+        has_log = self._logs is not None and self._logs.has_log
+        if not (has_log or self._stored_identity or self._source.offsets_have_gaps):
             return offset
         return self._tracker().resume(offset, self._stored_identity)
 
@@ -251,11 +324,13 @@ class PartitionStream:
             self._ready.set()
 
     def _take(self, item: object) -> bool:
-        """Add a single record to the run. Return False if the item is a table."""
+        """Add a single record to the run. Return False if the item is a table or an event."""
         if not isinstance(item, tuple) or len(item) != 2:
+            if isinstance(item, Advance | Backlog):
+                return False
             raise TypeError(f"a source must yield (value, position) pairs, not {depicted(item)}")
         value, position = item
-        if holds_table(value):
+        if type(value) in _EVENTS or holds_table(value):
             return False
         run, source = self._run, self._source
         mark = self._last_mark = self._mark(position)
@@ -271,9 +346,9 @@ class PartitionStream:
                 added = run.add(encode(value), b"")
             if added > RECORD_BYTES_MAX:
                 run.cut_back(count, size)
-                run.add_unsent(self._too_large(value, position, added))
+                self._placeholders.add_too_large(value, position, added)
         except CodecError as error:
-            run.add_unsent(self._unsent(position, kind_of(error)[1], depicted(value)))
+            self._placeholders.add(position, kind_of(error)[1], depicted(value))
         run.marks.append(mark)
         return True
 
@@ -288,33 +363,11 @@ class PartitionStream:
             (self._logs or self._tracker()).follow(position)
         return offset
 
-    def _too_large(self, value: object, position: object, size: int) -> source_pb2.Oversize:
-        named = self._named(position)
-        named.size = size
-        named.sha256 = hashlib.sha256(to_wire(value).payload).digest()
-        return named
-
-    def _unsent(self, position: object, reason: str, detail: str) -> source_pb2.Oversize:
-        named = self._named(position)
-        named.reason = valid_text(reason)
-        named.detail = valid_text(detail)
-        if not self._unfit_said:
-            self._unfit_said = True
-            _log.warning(
-                "source %s, partition %s: the record at position %s is dead-lettered: %s; "
-                "further such records are not logged",
-                self._source.name,
-                self.name,
-                depicted(position),
-                named.reason,
-            )
-        return named
-
-    def _named(self, position: object) -> source_pb2.Oversize:
-        return source_pb2.Oversize(
-            position=self._source.positions.encode(position),
-            offset=self._run.last if self._source.stable_offsets else 0,
-        )
+    def _wake_idle_sender(self) -> None:
+        """Have an event sent, at most once per linger time. A waiting record has done so."""
+        loop = asyncio.get_running_loop()
+        if not self._run.count and (self._linger is None or self._linger.when() <= loop.time()):
+            self._linger = loop.call_at(self._last_event_at + LINGER_S, self._ready.set)
 
     def _wake_sender(self) -> None:
         loop = asyncio.get_running_loop()
@@ -336,6 +389,10 @@ class PartitionStream:
             await self._ready.wait()
             self._ready.clear()
             while (run.count or self._tables.cut) and not self._stopping:
+                if self._backlog != self._sent_backlog:
+                    await self._send_backlog()
+                    if self._stopping:
+                        return
                 if self._tables.cut:
                     await self._credit.available()
                     parts, rest, size = self._tables.take()
@@ -345,13 +402,37 @@ class PartitionStream:
                     continue
                 self._adapt()
                 credit = await self._credit.available()
-                parts, marks, size = run.cut(credit, FRAME_BYTES_MAX)
-                self._credit.spend(len(marks), size)
-                await self._send_batch(self._batch(parts, marks), marks[0], marks[-1])
-            if self._logs and not self._stopping and (gap_end := self._logs.take_gap()):
-                self._writing = True
-                await self._write(self._progress(gap_end))
-                self._writing = False
+                room = max(FRAME_BYTES_MAX - self._placeholders.size, 0)
+                parts, marks, size = run.cut(credit, room)
+                batch, kept = self._batch(parts, marks)
+                self._credit.spend(len(marks), size + kept)
+                await self._send_batch(batch, marks[0], marks[-1])
+            if not self._stopping:
+                await self._send_progress()
+            if self._backlog != self._sent_backlog and not self._stopping:
+                await self._send_backlog()
+
+    async def _send_progress(self) -> None:
+        """Send the position after a gap or an `Advance`. Every record must have been sent."""
+        if self._logs and (gap_end := self._logs.take_gap()):
+            await self._send_event(self._progress(gap_end))
+        elif (position := self._advanced_to) is self._last_mark:
+            self._advanced_to = None
+            progress = source_pb2.LogProgress(partition=self.name, position=position)
+            await self._send_event(source_pb2.ReadResponse(progress=progress).SerializeToString())
+            self.position, self.has_sent = position, True
+            _troubles.get(self._source, {}).pop(self.name, None)
+
+    async def _send_backlog(self) -> None:
+        self._sent_backlog = self._backlog
+        backlog = source_pb2.SourceBacklog(partition=self.name, records=self._backlog)
+        await self._send_event(source_pb2.ReadResponse(backlog=backlog).SerializeToString())
+
+    async def _send_event(self, message: bytes) -> None:
+        self._writing = True
+        await self._write(message)
+        self._writing = False
+        self._last_event_at = asyncio.get_running_loop().time()
 
     async def _send_batch(self, batch: bytes, first: Any, last: Any) -> None:
         """Send a serialized batch, given the marks of its first and last rows."""
@@ -369,8 +450,13 @@ class PartitionStream:
         self._last_sent_at = asyncio.get_running_loop().time()
 
     def _has_sent_all(self) -> bool:
-        is_empty = not (self._run.count or self._tables.cut)
-        return is_empty and (self._logs is None or self._logs.gap_end is None)
+        return not (
+            self._run.count
+            or self._tables.cut
+            or (self._logs is not None and self._logs.gap_end is not None)
+            or self._advanced_to is self._last_mark
+            or self._backlog != self._sent_backlog
+        )
 
     def _progress(self, progress: Progress) -> bytes:
         message = source_pb2.LogProgress(
@@ -400,9 +486,12 @@ class PartitionStream:
         grows = quick or (self.has_sent and 0 < self._credit.place_in_line <= WAITING_MAX)
         self._expect(min(2 * self._batch_times, BATCH_TIMES_MAX) if grows else 1)
 
-    def _batch(self, parts: list[Any], marks: list[Any]) -> bytes:
-        """Serialize a batch. See `SourceRun` for the meaning of `parts` and `marks`."""
-        rest = closed_pb2.ClosedSourceBatch()
+    def _batch(self, parts: list[Any], marks: list[Any]) -> tuple[bytes, int]:
+        """Return a serialized batch, and the size of the records in its placeholders.
+
+        See `SourceRun` for the meaning of `parts` and `marks`.
+        """
+        rest, kept = closed_pb2.ClosedSourceBatch(), 0
         if self._run.unsent:
             sent: list[bytes] = []
             of_sent: list[Any] = []
@@ -411,12 +500,13 @@ class PartitionStream:
                     sent += (head, body)
                     of_sent.append(mark)
                 else:
+                    self._placeholders.remove(body)
+                    kept += len(body.record)
                     body.before = len(of_sent)
                     rest.oversize.append(body)
-            self._run.unsent -= len(rest.oversize)
             parts, marks = sent, of_sent
         (rest.offsets if self._source.stable_offsets else rest.positions).extend(marks)
-        return self._message(parts, rest)
+        return self._message(parts, rest), kept
 
     def _message(self, parts: list[Any], rest: closed_pb2.ClosedSourceBatch) -> bytes:
         batch = b"".join([self._partition, *parts, rest.SerializeToString()])

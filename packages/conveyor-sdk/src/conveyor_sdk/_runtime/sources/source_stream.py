@@ -11,6 +11,7 @@ import asyncio
 import inspect
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 from itertools import islice
 from typing import Any
 
@@ -78,6 +79,7 @@ class SourceStream:
         self._told_more = asyncio.Event()
         self._leaving = False
         self._table_output: int = tables_pb2.TABLE_OUTPUT_UNSPECIFIED
+        self._understood: frozenset[int] = frozenset()
 
     async def run(self, requests: AsyncIterator[source_pb2.ReadRequest]) -> None:
         """Serve until the stream closes or this is cancelled. No write is left in progress."""
@@ -121,6 +123,7 @@ class SourceStream:
     async def _handle(self, request: source_pb2.ReadRequest, group: asyncio.TaskGroup) -> None:
         if request.HasField("call"):
             self._table_output = request.call.table_output
+            self._understood = frozenset(request.understands)
         match request.WhichOneof("message"):
             case "open":
                 if not self._leaving:
@@ -130,9 +133,12 @@ class SourceStream:
             case "revoke":
                 await self._revoke(request.revoke.partition)
             case "ended":
-                if self._source.on_ended is not None:
-                    self._ended[request.ended.partition] = request.ended.position
-                    self._ended_ready.set()
+                self._note_ended(request.ended.partition, request.ended.position)
+
+    def _note_ended(self, partition: str, position: bytes) -> None:
+        if self._source.on_ended is not None:
+            self._ended[partition] = position
+            self._ended_ready.set()
 
     async def _open_partition(
         self, request: source_pb2.OpenPartition, group: asyncio.TaskGroup
@@ -151,6 +157,8 @@ class SourceStream:
             reason = f"the source has no partition {name!r}; it has: {there}"
             await self._say(failure_of(name, record_pb2.FAILURE_KIND_REJECT, reason, None))
             return
+        if request.committed:
+            self._note_ended(name, request.committed)
         resume = b"" if request.from_start else request.resume
         if resume and request.log_identity:
             resume += LOG_MARKER + request.log_identity
@@ -162,6 +170,7 @@ class SourceStream:
             self._write,
             table_output=self._table_output,
             plan=request.cut_plan,
+            understood=self._understood,
         )
         task = group.create_task(partition.run(self._context))
         self._open[name] = (partition, task)
@@ -218,12 +227,15 @@ class SourceStream:
         tell = self._source.on_ended
         if tell is None:
             return
+        asked = inspect.signature(tell).parameters.keys()
+        takes_partition = len(asked - {"ctx"}) == 2
+        if "ctx" in asked:
+            tell = partial(tell, ctx=self._context)
         for partition, position in ended.items():
             before = cancellations()
             try:
                 decoded = self._source.positions.decode(position)
-                both = len(inspect.signature(tell).parameters) == 2
-                arguments = (partition, decoded) if both else (decoded,)
+                arguments = (partition, decoded) if takes_partition else (decoded,)
                 if inspect.iscoroutinefunction(tell):
                     await tell(*arguments)
                 elif (raised := await self._in_thread(_raised_by, tell, *arguments)) is not None:

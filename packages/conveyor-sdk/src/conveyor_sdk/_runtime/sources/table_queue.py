@@ -11,25 +11,24 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
 from conveyor_sdk._runtime.sources.cuts import Cutter
+from conveyor_sdk._runtime.sources.placeholders import Placeholders
 from conveyor_sdk.carrier import RECORD_BYTES_MAX, native
 from conveyor_sdk.carrier.record_run import SourceRun
 from conveyor_sdk.errors import CodecError
 from conveyor_sdk.handlers.sources import Source
 from conveyor_sdk.record import Record, other_fields
 from conveyor_sdk.tables.frames import is_table, to_arrow
-from conveyor_sdk.wire import closed_pb2, source_pb2, tables_pb2
+from conveyor_sdk.wire import closed_pb2, record_pb2, tables_pb2
 
 if TYPE_CHECKING:
     from conveyor_sdk._runtime.sources.table_cuts import Cut, Singles, TableCuts
+    from conveyor_sdk.readers.row_offsets import BadRow
 
 _ROWS_ON_LOOP = 10_000
 """A larger frame is converted to Arrow in a thread."""
 _NO_REDRIVE = (
     ". This dead letter cannot be redriven: push the corrected row, or fix the source and seek"
 )
-
-Unsent = Callable[[object, str, str], source_pb2.Oversize]
-"""Returns the placeholder for a position, a reason and a detail."""
 
 
 def holds_table(value: object) -> bool:
@@ -75,7 +74,7 @@ class TableQueue:
         self._output = output
         self._cuts: TableCuts | None = None
 
-    async def put(self, value: Any, position: object, unsent: Unsent) -> None:
+    async def put(self, value: Any, position: object, placeholders: Placeholders) -> None:
         """Queue the rows of a table, waiting for the sender as needed.
 
         Raises:
@@ -100,9 +99,7 @@ class TableQueue:
             elif isinstance(output, table_cuts.Singles):
                 self._add(output)
             else:
-                run.last = output.offset
-                run.add_unsent(unsent(output.offset, output.reason + _NO_REDRIVE, output.text))
-                run.marks.append(output.offset)
+                await self._add_bad(output, fields, placeholders)
             while run.full:
                 await self._sent_some()
         run.last = self._cuts.last
@@ -125,6 +122,18 @@ class TableQueue:
         for record in singles.records:
             self._run.add(record.payload, record.others)
         self._run.marks.extend(singles.offsets)
+
+    async def _add_bad(self, bad: BadRow, fields: bytes, placeholders: Placeholders) -> None:
+        """Add a bad row. One that a dead letter cannot hold is still in the source's input."""
+        record = record_pb2.Record(payload=bad.payload).SerializeToString() + fields
+        reason = bad.reason
+        if not (bad.payload and placeholders.can_keep(record)):
+            record, reason = b"", reason + _NO_REDRIVE
+        while not placeholders.has_room_for(record):
+            await self._sent_some()
+        self._run.last = bad.offset
+        placeholders.add(bad.offset, reason, bad.text, record)
+        self._run.marks.append(bad.offset)
 
     def _fields(self, value: object) -> bytes:
         """Return the serialized fields that all rows of a table share."""

@@ -31,12 +31,15 @@ from conveyor_sdk.handlers.calls.called_service import (
 from conveyor_sdk.handlers.calls.failures import handler_errors, meant
 from conveyor_sdk.handlers.calls.record_requests import SinkRequest
 from conveyor_sdk.handlers.definition import Options
+from conveyor_sdk.handlers.sink_end import Call
 from conveyor_sdk.handlers.sinks import Sink, Write, answer_of
 from conveyor_sdk.handlers.transactional.database_service import DatabaseService, noted_stage
 
 
 class DatabaseSink(DatabaseService, Sink):
     """A sink with a transactional destination."""
+
+    end_parameters = ("db", "ctx")
 
     def __init__(
         self, function: Callable[..., Any], options: Options, limits: Limits, database: Database
@@ -66,6 +69,22 @@ class DatabaseSink(DatabaseService, Sink):
                 slow = [place for place in values.indexes if values.errors[place] is error]
                 values.errors.update(zip(slow, halved(len(slow), error, time), strict=True))
         return answer_of(request, values)
+
+    async def finish(self, request: SinkRequest, call: Call, time: CallTime) -> None:
+        """Call the `at_end` function in a transaction, unless this end is already recorded."""
+        if not request.lineage:
+            raise MalformedCall("a sink with a destination needs the IDs of its records")
+        self.database.allow_calls_of(time.timeout_s)
+        with self.database.transaction() as transaction:
+            self.database_name.check(transaction, request.call.database)
+            stage = noted_stage(request.call)
+            records = WrittenRecords(
+                transaction, stage, request.lineage, request.ended, request.progress
+            )
+            if unwritten := records.unwritten():
+                with transaction.part():
+                    await call(db=transaction.connection)
+            records.note(unwritten)
 
     async def handle(
         self, values: Values, write: Write, turns: Sequence[int], time: CallTime

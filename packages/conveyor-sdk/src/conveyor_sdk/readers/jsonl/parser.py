@@ -88,6 +88,7 @@ class BlockParser:
                 int(offsets[number]),
                 f"the line at byte {block.place + bounds[number]}: {reason}",
                 every[number].as_py()[:TEXT_CHARACTERS_MAX].decode(errors="replace").strip(),
+                every[number].as_py().strip(b"\r\n"),
             )
             for number, reason in sorted(reasons.items())
             if reason
