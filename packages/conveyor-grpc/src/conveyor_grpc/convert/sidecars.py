@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from conveyor_grpc.convert.connectors import host_message, host_offer
 from conveyor_grpc.convert.services import (
     MESSAGE_OF_HEALTH,
     check_endpoint,
@@ -36,6 +37,7 @@ def register_command(request: wire.RegisterSidecarRequest, lease_ms: int) -> Reg
         version=request.version,
         lease_ms=lease_ms,
         worker_of=request.worker_of,
+        host=host_offer(request.connectors) if request.HasField("connectors") else None,
     )
 
 
@@ -78,6 +80,7 @@ def sidecar_message(
         labels=record.labels,
         version=record.version,
         worker_of=record.worker_of,
+        connectors=record.host and host_message(record.host),
         service_ids=record.service_ids,
         health=MESSAGE_OF_HEALTH[record.health],
         health_reason=record.health_reason,

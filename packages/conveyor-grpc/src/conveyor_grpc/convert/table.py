@@ -11,6 +11,7 @@ from conveyor_raft.router import PipelineRecord, QuarantinedRecord
 from conveyor_registry import TableDocument, TableInstance, TablePartition
 from conveyor_registry.core.stage_databases import required_databases
 from conveyor_registry.core.stage_storage import manifest_for_sidecars, storage_ids_in_use
+from conveyor_registry.core.tables import TableHosting
 from conveyor_sdk.wire.info_pb2 import ServiceDescription
 
 
@@ -73,6 +74,7 @@ def head_message(
     documents: Iterable[TableDocument],
     quarantine: Iterable[QuarantinedRecord],
     seeks: Mapping[str, int],
+    hosted: Iterable[TableHosting] = (),
 ) -> wire.TablePipeline:
     """Return a pipeline's table entry without its instances and partitions."""
     return wire.TablePipeline(
@@ -95,4 +97,14 @@ def head_message(
         storage_ids=storage_ids_in_use(record),
         seeks=seeks,
         table_stages=record.table_stages,
+        hosted=[
+            wire.HostedStage(
+                stage=one.stage,
+                service=one.service,
+                config_digest=one.config_digest,
+                sidecar_ids=one.sidecar_ids,
+            )
+            for one in hosted
+        ],
+        origins=record.origins,
     )

@@ -287,6 +287,7 @@ class RegisterSidecarRequest(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     SERVICES_FIELD_NUMBER: _builtins.int
     WORKER_OF_FIELD_NUMBER: _builtins.int
+    CONNECTORS_FIELD_NUMBER: _builtins.int
     sidecar_id: _builtins.str
     boot_id: _builtins.str
     """Changes with each start of the process, which raises its assignment terms."""
@@ -302,6 +303,10 @@ class RegisterSidecarRequest(_message.Message):
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
     def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___LocalService]: ...
+    @_builtins.property
+    def connectors(self) -> _info_pb2.ConnectorOffer:
+        """What the connector host beside the sidecar can run. Unset if there is no host."""
+
     def __init__(
         self,
         *,
@@ -314,10 +319,11 @@ class RegisterSidecarRequest(_message.Message):
         version: _builtins.str = ...,
         services: _abc.Iterable[Global___LocalService] | None = ...,
         worker_of: _builtins.str = ...,
+        connectors: _info_pb2.ConnectorOffer | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["connectors", b"connectors"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["boot_id", b"boot_id", "endpoint", b"endpoint", "labels", b"labels", "namespace", b"namespace", "pod_name", b"pod_name", "services", b"services", "sidecar_id", b"sidecar_id", "version", b"version", "worker_of", b"worker_of"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["boot_id", b"boot_id", "connectors", b"connectors", "endpoint", b"endpoint", "labels", b"labels", "namespace", b"namespace", "pod_name", b"pod_name", "services", b"services", "sidecar_id", b"sidecar_id", "version", b"version", "worker_of", b"worker_of"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1415,6 +1421,7 @@ class Sidecar(_message.Message):
     VITALS_FIELD_NUMBER: _builtins.int
     CLOCK_AHEAD_S_FIELD_NUMBER: _builtins.int
     CLOCK_ERROR_S_FIELD_NUMBER: _builtins.int
+    CONNECTORS_FIELD_NUMBER: _builtins.int
     sidecar_id: _builtins.str
     boot_id: _builtins.str
     endpoint: _builtins.str
@@ -1451,6 +1458,10 @@ class Sidecar(_message.Message):
     def vitals(self) -> Global___Vitals:
         """From a recent heartbeat. Unset if this leader has received none."""
 
+    @_builtins.property
+    def connectors(self) -> _info_pb2.ConnectorOffer:
+        """As in RegisterSidecarRequest."""
+
     def __init__(
         self,
         *,
@@ -1475,10 +1486,11 @@ class Sidecar(_message.Message):
         vitals: Global___Vitals | None = ...,
         clock_ahead_s: _builtins.float = ...,
         clock_error_s: _builtins.float = ...,
+        connectors: _info_pb2.ConnectorOffer | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["last_heartbeat", b"last_heartbeat", "registered_at", b"registered_at", "table_confirmed_at", b"table_confirmed_at", "vitals", b"vitals"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["connectors", b"connectors", "last_heartbeat", b"last_heartbeat", "registered_at", b"registered_at", "table_confirmed_at", b"table_confirmed_at", "vitals", b"vitals"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["boot_id", b"boot_id", "clock_ahead_s", b"clock_ahead_s", "clock_error_s", b"clock_error_s", "dead_letters", b"dead_letters", "draining", b"draining", "endpoint", b"endpoint", "health", b"health", "health_reason", b"health_reason", "labels", b"labels", "last_heartbeat", b"last_heartbeat", "load", b"load", "namespace", b"namespace", "pod_name", b"pod_name", "registered_at", b"registered_at", "revision_applied", b"revision_applied", "service_ids", b"service_ids", "sidecar_id", b"sidecar_id", "table_confirmed_at", b"table_confirmed_at", "version", b"version", "vitals", b"vitals", "worker_of", b"worker_of"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["boot_id", b"boot_id", "clock_ahead_s", b"clock_ahead_s", "clock_error_s", b"clock_error_s", "connectors", b"connectors", "dead_letters", b"dead_letters", "draining", b"draining", "endpoint", b"endpoint", "health", b"health", "health_reason", b"health_reason", "labels", b"labels", "last_heartbeat", b"last_heartbeat", "load", b"load", "namespace", b"namespace", "pod_name", b"pod_name", "registered_at", b"registered_at", "revision_applied", b"revision_applied", "service_ids", b"service_ids", "sidecar_id", b"sidecar_id", "table_confirmed_at", b"table_confirmed_at", "version", b"version", "vitals", b"vitals", "worker_of", b"worker_of"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -121,6 +121,26 @@ class TablePipeline(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class OriginsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     PIPELINE_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     MANIFEST_FIELD_NUMBER: _builtins.int
@@ -134,6 +154,8 @@ class TablePipeline(_message.Message):
     SEEKS_FIELD_NUMBER: _builtins.int
     STORAGE_IDS_FIELD_NUMBER: _builtins.int
     TABLE_STAGES_FIELD_NUMBER: _builtins.int
+    HOSTED_FIELD_NUMBER: _builtins.int
+    ORIGINS_FIELD_NUMBER: _builtins.int
     pipeline: _builtins.str
     """"namespace/name"."""
     version: _builtins.int
@@ -177,6 +199,16 @@ class TablePipeline(_message.Message):
     def table_stages(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The stages that accept tables. A stage stays listed while it has no service."""
 
+    @_builtins.property
+    def hosted(self) -> _containers.RepeatedCompositeFieldContainer[Global___HostedStage]:
+        """The connector stages that have hosts. A host's sidecar receives the pipeline in every phase,
+        even if it runs no instance.
+        """
+
+    @_builtins.property
+    def origins(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """The `ServiceDescription.origin` that the positions belong to, by source stage."""
+
     def __init__(
         self,
         *,
@@ -193,14 +225,49 @@ class TablePipeline(_message.Message):
         seeks: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         storage_ids: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         table_stages: _abc.Iterable[_builtins.str] | None = ...,
+        hosted: _abc.Iterable[Global___HostedStage] | None = ...,
+        origins: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["databases", b"databases", "documents", b"documents", "incarnation", b"incarnation", "instances", b"instances", "manifest", b"manifest", "partitions", b"partitions", "phase", b"phase", "pipeline", b"pipeline", "quarantine", b"quarantine", "seeks", b"seeks", "storage_ids", b"storage_ids", "table_stages", b"table_stages", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["databases", b"databases", "documents", b"documents", "hosted", b"hosted", "incarnation", b"incarnation", "instances", b"instances", "manifest", b"manifest", "origins", b"origins", "partitions", b"partitions", "phase", b"phase", "pipeline", b"pipeline", "quarantine", b"quarantine", "seeks", b"seeks", "storage_ids", b"storage_ids", "table_stages", b"table_stages", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___TablePipeline: _TypeAlias = TablePipeline  # noqa: Y015
+
+@_typing.final
+class HostedStage(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STAGE_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    CONFIG_DIGEST_FIELD_NUMBER: _builtins.int
+    SIDECAR_IDS_FIELD_NUMBER: _builtins.int
+    stage: _builtins.str
+    service: _builtins.str
+    """As in ConnectorStage."""
+    config_digest: _builtins.str
+    """As in ConnectorStage."""
+    @_builtins.property
+    def sidecar_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The sidecars whose hosts must run the stage."""
+
+    def __init__(
+        self,
+        *,
+        stage: _builtins.str = ...,
+        service: _builtins.str = ...,
+        config_digest: _builtins.str = ...,
+        sidecar_ids: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["config_digest", b"config_digest", "service", b"service", "sidecar_ids", b"sidecar_ids", "stage", b"stage"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___HostedStage: _TypeAlias = HostedStage  # noqa: Y015
 
 @_typing.final
 class QuarantinedRecord(_message.Message):

@@ -103,6 +103,8 @@ RULES: Mapping[type[RouterCommand], Rule] = {
     c.DisablePipeline: pipelines.disable_pipeline,
     c.SetPipelinePhase: pipelines.set_pipeline_phase,
     c.SetStageDatabases: pipelines.set_stage_databases,
+    c.SetStageHosts: pipelines.set_stage_hosts,
+    c.SetStageOrigins: pipelines.set_stage_origins,
     c.SetStageStorage: stage_storage.set_stage_storage,
     c.AssignPipeline: pipelines.assign_pipeline,
     c.RevokePipeline: pipelines.revoke_pipeline,

@@ -38,6 +38,7 @@ from conveyor_raft.router.parts import (
     Endpoint,
     Expiry,
     Fingerprint,
+    HostOffer,
     Id,
     Labels,
     LeaseMs,
@@ -96,6 +97,8 @@ class RouterCommand(Part):
         DisablePipeline: ClassVar[type[DisablePipeline]]
         SetPipelinePhase: ClassVar[type[SetPipelinePhase]]
         SetStageDatabases: ClassVar[type[SetStageDatabases]]
+        SetStageHosts: ClassVar[type[SetStageHosts]]
+        SetStageOrigins: ClassVar[type[SetStageOrigins]]
         SetStageStorage: ClassVar[type[SetStageStorage]]
         AssignPipelineToSidecar: ClassVar[type[AssignPipeline]]
         RevokePipelineFromSidecar: ClassVar[type[RevokePipeline]]
@@ -190,6 +193,7 @@ class RegisterSidecar(RouterCommand):
     version: Text = ""
     lease_ms: LeaseMs = 15_000
     worker_of: OptionalId = ""
+    host: HostOffer | None = None
 
 
 class DeregisterSidecar(RouterCommand):
@@ -337,6 +341,23 @@ class SetStageDatabases(OfPipeline, RouterCommand):
 
     kind: Literal["set_stage_databases"] = "set_stage_databases"
     databases: Annotated[dict[Name, Text], Field(max_length=BATCH_MAX)]
+
+
+class SetStageHosts(OfPipeline, RouterCommand):
+    """Record the sidecars that host each connector stage. Stages that are not listed have none."""
+
+    kind: Literal["set_stage_hosts"] = "set_stage_hosts"
+    hosts: Annotated[
+        dict[Name, Annotated[tuple[Id, ...], Field(max_length=BATCH_MAX)]],
+        Field(max_length=BATCH_MAX),
+    ]
+
+
+class SetStageOrigins(OfPipeline, RouterCommand):
+    """Record the origins of some source stages. Stages that are not listed keep theirs."""
+
+    kind: Literal["set_stage_origins"] = "set_stage_origins"
+    origins: Annotated[dict[Name, Text], Field(max_length=BATCH_MAX)]
 
 
 class SetStageStorage(OfPipeline, RouterCommand):
@@ -548,6 +569,8 @@ SingleCommand = Annotated[
     | DisablePipeline
     | SetPipelinePhase
     | SetStageDatabases
+    | SetStageHosts
+    | SetStageOrigins
     | SetStageStorage
     | AssignPipeline
     | RevokePipeline

@@ -20,6 +20,19 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 FIRST = 1
+CONNECTORS = 3
+"""The level of connectors, and of the service traits that were added with them."""
+CONNECTOR_TRAITS = (
+    "origin",
+    "hears_early",
+    "hears_of_end",
+    "needs_order",
+    "needs_stable_offsets",
+    "config_digest",
+    "problem",
+    "uses_local_paths",
+)
+"""Those traits, as fields of `ServiceOffer` and `ServiceRecord`."""
 
 COMMANDS: Mapping[str, int] = {
     "noop": 1,
@@ -67,6 +80,8 @@ COMMANDS: Mapping[str, int] = {
     "revoke_identity": 2,
     "set_stage_databases": 2,
     "set_stage_storage": 3,
+    "set_stage_hosts": CONNECTORS,
+    "set_stage_origins": CONNECTORS,
 }
 """The level of each command, by its `kind`."""
 
@@ -80,6 +95,9 @@ COMMAND_FIELDS: Mapping[str, int] = {
     "register_service.no_partitions": 3,
     "register_sidecar.services.accepts_tables": 3,
     "register_service.accepts_tables": 3,
+    "register_sidecar.host": CONNECTORS,
+    **{f"register_sidecar.services.{trait}": CONNECTORS for trait in CONNECTOR_TRAITS},
+    **{f"register_service.{trait}": CONNECTORS for trait in CONNECTOR_TRAITS},
     "commit_positions.commits.cuts": 3,
     "commit_positions.commits.cut_horizon": 3,
     "put_manifest.document_kind=Namespace": 2,
@@ -100,13 +118,14 @@ SERVICE_KEYS: Mapping[str, int] = {
     "token": 2,
     "declares.transactional": 2,
     "declares.preparedTimeout": 2,
+    "connector": CONNECTORS,
 }
 """The keys that were added to the `spec` or `declares` of a service's manifest.
 
 A router that cannot read the manifest would assign its stages to any service with that name.
 """
 
-STAGE_KEYS: Mapping[str, int] = {"renamedFrom": 3}
+STAGE_KEYS: Mapping[str, int] = {"renamedFrom": 3, "match": CONNECTORS}
 """The keys that were added to stages. A router does not run a manifest it cannot read."""
 
 TABLES: Mapping[str, int] = {"waiting_parts": 2, "join_tokens": 2, "revoked": 2}
@@ -122,6 +141,10 @@ RECORD_FIELDS: Mapping[str, int] = {
     "pipelines.storage_ids": 3,
     "services.accepts_tables": 3,
     "pipelines.table_stages": 3,
+    "sidecars.host": CONNECTORS,
+    "pipelines.hosts": CONNECTORS,
+    "pipelines.origins": CONNECTORS,
+    **{f"services.{trait}": CONNECTORS for trait in CONNECTOR_TRAITS},
     "positions.cuts": 3,
     "positions.cut_horizon": 3,
 }

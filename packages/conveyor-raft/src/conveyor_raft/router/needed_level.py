@@ -42,6 +42,10 @@ def level_in_use(state: RouterState) -> int:
     """Return a lower bound on the level that every member needed to reach this state."""
     if any(one.storage_ids for one in state.pipelines.values()):
         return levels.COMMANDS["set_stage_storage"]
+    if any(one.hosts or one.origins for one in state.pipelines.values()) or any(
+        one.host for one in state.sidecars.values()
+    ):
+        return levels.CONNECTORS
     if any(one.table_stages for one in state.pipelines.values()) or any(
         one.accepts_tables for one in state.services.values()
     ):
@@ -63,13 +67,21 @@ def _of_document(document: bytes) -> int:
 
 def _of_pipeline(manifest: bytes) -> int:
     # Skips parsing in most cases.
-    if not any(key.encode() in manifest for key in levels.STAGE_KEYS):
+    if not any(key.encode() in manifest for key in (*levels.STAGE_KEYS, "connector/", "config")):
         return levels.FIRST
     try:
-        keys = {key for stage in json.loads(manifest)["spec"]["stages"] for key in stage}
-        return max(level for key, level in levels.STAGE_KEYS.items() if key in keys)
-    except (ValueError, LookupError, TypeError):  # It has none of these keys.
+        stages = json.loads(manifest)["spec"]["stages"]
+        found = [levels.STAGE_KEYS.get(key, levels.FIRST) for stage in stages for key in stage]
+        return max(*found, levels.CONNECTORS if any(map(_is_connector, stages)) else levels.FIRST)
+    except (ValueError, LookupError, TypeError, AttributeError):  # It has none of these keys.
         return levels.FIRST
+
+
+def _is_connector(stage: Mapping[str, Any]) -> bool:
+    """Return whether a stage names a connector or has a nested config."""
+    return any(
+        stage.get(key, "").startswith("connector/") for key in ("source", "transform", "sink")
+    ) or any(isinstance(value, dict | list) for value in stage.get("config", {}).values())
 
 
 def _of_stage(command: c.AssignSourcePartitions, state: RouterState) -> int:

@@ -30,6 +30,7 @@ CHECKPOINT_BYTES_MAX = 64 * 1024
 PARTITIONS_MAX = 10_000
 MEMBERS_MAX = 4_096
 SERVICES_PER_SIDECAR_MAX = 1_024
+CONNECTORS_MAX = 256
 _ENDPOINT = re.compile(
     r"(\[[0-9A-Fa-f:.]+\]|[^\s:/\[\]]+):[0-9]{1,5}|unix:(/[A-Za-z0-9._-]+){1,16}"
 )
@@ -107,6 +108,14 @@ class ServiceOffer(Part):
     database: Text = ""
     accepts_tables: bool = False
     no_partitions: bool = False
+    origin: Text = ""
+    hears_early: bool = False
+    hears_of_end: bool = False
+    needs_order: bool = False
+    needs_stable_offsets: bool = False
+    config_digest: Text = ""
+    problem: Reason = ""
+    uses_local_paths: bool = False
     push: bool = False
     concurrency_max: Count = 0
     batch_records_max: Count = 0
@@ -123,6 +132,21 @@ class ServiceOffer(Part):
         if name and not _IS_NAME.match(name):  # An ID allows more characters than a name.
             raise PydanticCustomError("name", "{text} is not a name", {"text": repr(name[:80])})
         return name
+
+
+class OfferedConnector(Part):
+    """One type of connector that a host offers. See `ConnectorRecord`."""
+
+    name: Text
+    kind: ServiceType
+    problem: Reason = ""
+
+
+class HostOffer(Part):
+    """A connector host as it describes itself."""
+
+    connectors: Annotated[tuple[OfferedConnector, ...], Field(max_length=CONNECTORS_MAX)] = ()
+    labels: Labels = Field(default_factory=dict)
 
 
 class StageSlot(Part):

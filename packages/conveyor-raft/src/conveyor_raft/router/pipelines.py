@@ -25,6 +25,8 @@ from conveyor_raft.router.commands import (
     SeekPartitions,
     SetPipelinePhase,
     SetStageDatabases,
+    SetStageHosts,
+    SetStageOrigins,
     UpdatePipeline,
 )
 from conveyor_raft.router.outcome import Moment, Outcome
@@ -202,6 +204,20 @@ def set_stage_databases(state: RouterState, command: SetStageDatabases, moment: 
     """Replace the databases of the pipeline's stages."""
     old = _known(state, command.pipeline_id)
     state.put(replace(old, databases=dict(sorted(command.databases.items()))))
+    return Outcome()
+
+
+def set_stage_hosts(state: RouterState, command: SetStageHosts, moment: Moment) -> Outcome:
+    """Replace the hosts of the pipeline's connector stages."""
+    old = _known(state, command.pipeline_id)
+    state.put(replace(old, hosts=dict(sorted(command.hosts.items()))))
+    return Outcome()
+
+
+def set_stage_origins(state: RouterState, command: SetStageOrigins, moment: Moment) -> Outcome:
+    """Update the origins of the pipeline's sources."""
+    old = _known(state, command.pipeline_id)
+    state.put(replace(old, origins=dict(sorted({**old.origins, **command.origins}.items()))))
     return Outcome()
 
 

@@ -106,6 +106,18 @@ class ServiceRecord:
     """For sinks, when the destination aborts a prepared transaction. 0 means never."""
     database: str = ""
     """The database with a transactional service's deduplication records, from `Describe`."""
+    origin: str = ""
+    """For sources, the input that positions refer to, such as a topic. Empty if unknown."""
+    hears_early: bool = False
+    hears_of_end: bool = False
+    """For sinks, whether they are notified of the end of input. A transform sets `bounded`."""
+    needs_order: bool = False
+    needs_stable_offsets: bool = False
+    config_digest: str = ""
+    """For connectors, the digest of the configuration that the service was built from."""
+    problem: str = ""
+    """For connectors, why the host rejected the configuration."""
+    uses_local_paths: bool = False
     push: bool = False
     """For sources, whether records are pushed to the sidecar instead of read from partitions."""
     concurrency_max: int = 0
@@ -124,6 +136,24 @@ class ServiceRecord:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ConnectorRecord:
+    """One type of connector that a host offers."""
+
+    name: str
+    kind: ServiceType
+    problem: str = ""
+    """Why the host cannot run it, such as a missing driver."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HostRecord:
+    """The connector host beside a sidecar."""
+
+    connectors: tuple[ConnectorRecord, ...] = ()
+    labels: Mapping[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class SidecarRecord:
     """One data-plane process and the services that it registered."""
 
@@ -138,6 +168,7 @@ class SidecarRecord:
     labels: Mapping[str, str] = field(default_factory=dict)
     version: str = ""
     service_ids: tuple[str, ...] = ()
+    host: HostRecord | None = None
     lease_ms: int = 15_000
     health: ServiceHealth = ServiceHealth.HEALTHY
     health_reason: str = ""
@@ -190,6 +221,10 @@ class PipelineRecord:
     """By stage ID, current or previous: the name its data is stored under, if not that ID."""
     table_stages: tuple[str, ...] = ()
     """The stages whose services accepted tables when they last had any."""
+    hosts: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    """For each connector stage, the sidecars whose hosts run its service."""
+    origins: Mapping[str, str] = field(default_factory=dict)
+    """For each source stage, the input that its positions belong to."""
     created_ms: int = 0
     updated_ms: int = 0
     revision: int = 0

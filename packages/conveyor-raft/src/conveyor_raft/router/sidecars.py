@@ -31,8 +31,14 @@ from conveyor_raft.router.commands import (
 )
 from conveyor_raft.router.outcome import Moment, Outcome, Refusal, RefusalCode
 from conveyor_raft.router.ownership import change_boot, release_all
-from conveyor_raft.router.parts import ServiceOffer
-from conveyor_raft.router.records import LocationRecord, ServiceHealth, SidecarRecord
+from conveyor_raft.router.parts import HostOffer, ServiceOffer
+from conveyor_raft.router.records import (
+    ConnectorRecord,
+    HostRecord,
+    LocationRecord,
+    ServiceHealth,
+    SidecarRecord,
+)
 from conveyor_raft.router.services import SERVICES_MAX, put_registration, record_of
 from conveyor_raft.router.state import RouterState
 from conveyor_raft.router.table_stages import note_service
@@ -94,6 +100,7 @@ def register_sidecar(state: RouterState, command: RegisterSidecar, moment: Momen
             labels=dict(sorted(command.labels.items())),
             version=command.version,
             service_ids=tuple(sorted(offer.service_id for offer in mine)),
+            host=command.host and _host_record(command.host),
             lease_ms=command.lease_ms,
             draining=old is not None and old.draining and old.boot_id == command.boot_id,
             registered_ms=moment.timestamp_ms if old is None else old.registered_ms,
@@ -105,6 +112,16 @@ def register_sidecar(state: RouterState, command: RegisterSidecar, moment: Momen
     for instance in state.instances_on(command.sidecar_id):
         note_service(state, instance.pipeline_id, instance.stage, instance.service_id)
     return Outcome(refused=tuple(refused))
+
+
+def _host_record(offer: HostOffer) -> HostRecord:
+    return HostRecord(
+        connectors=tuple(
+            ConnectorRecord(name=one.name, kind=one.kind, problem=one.problem)
+            for one in offer.connectors
+        ),
+        labels=dict(sorted(offer.labels.items())),
+    )
 
 
 def _replaced_boots(old: SidecarRecord | None, command: RegisterSidecar) -> tuple[str, ...]:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
+from typing import TypeVar
 
 from conveyor_raft.errors import CommandRejected
 from conveyor_raft.router.commands import SetStageStorage
@@ -17,6 +18,8 @@ from conveyor_raft.router.outcome import Moment, Outcome
 from conveyor_raft.router.ownership import move_partition, remove_instance
 from conveyor_raft.router.records import PartitionOwner, PositionRecord, QuarantinedRecord
 from conveyor_raft.router.state import RouterState
+
+V = TypeVar("V")
 
 
 def set_stage_storage(state: RouterState, command: SetStageStorage, moment: Moment) -> Outcome:
@@ -35,8 +38,24 @@ def set_stage_storage(state: RouterState, command: SetStageStorage, moment: Mome
     if command.renames:
         _move(state, command.pipeline_id, command.renames, moment)
     merged = sorted({**pipeline.storage_ids, **command.storage_ids}.items())
-    state.put(replace(pipeline, storage_ids={key: one for key, one in merged if key != one}))
+    state.put(
+        replace(
+            pipeline,
+            storage_ids={key: one for key, one in merged if key != one},
+            hosts=_renamed(pipeline.hosts, command.renames),
+            origins=_renamed(pipeline.origins, command.renames),
+        )
+    )
     return Outcome()
+
+
+def _renamed(values: Mapping[str, V], renames: Mapping[str, str]) -> dict[str, V]:
+    """Move values to the new stage IDs, replacing what a removed stage has left there."""
+    return {
+        renames.get(stage, stage): value
+        for stage, value in values.items()
+        if stage in renames or stage not in renames.values()
+    }
 
 
 def _move(state: RouterState, pipeline_id: str, renames: Mapping[str, str], moment: Moment) -> None:

@@ -7,19 +7,23 @@ the namespace can call.
 
 A service's own description takes precedence over the document's `declares`, which applies only to
 services that do not describe themselves.
+
+A connector stage matches only the services that its chosen hosts have built from its current
+configuration (`core/hosting`).
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import cached_property, lru_cache
 from typing import Protocol
 
 from conveyor_raft.router.records import (
     ManifestRecord,
+    PipelineRecord,
     ServiceHealth,
     ServiceRecord,
     ServiceType,
@@ -34,8 +38,11 @@ from conveyor_registry.model import (
     ServiceKind,
     ServiceTraits,
     Stage,
+    StageConnector,
+    connector_of,
     nearest,
 )
+from conveyor_registry.model.storage_ids import storage_id
 
 PARSED_MAX = 16_384
 """The size of the caches of parsed documents."""
@@ -59,6 +66,11 @@ class Facts(Protocol):
     @property
     def manifests(self) -> Mapping[tuple[str, str, str], ManifestRecord]:
         """All documents by kind, namespace and name."""
+        ...
+
+    @property
+    def pipelines(self) -> Mapping[str, PipelineRecord]:
+        """All pipelines by id."""
         ...
 
 
@@ -88,6 +100,11 @@ def applied_document(
         return parsed_document(record.document)
     except DocumentRefused:
         return None
+
+
+def config_digest(record: PipelineRecord, stage: str, connector: StageConnector) -> str:
+    """Return the digest that the service of a connector stage must report."""
+    return connector.digest(storage_id(record.storage_ids, stage), record.created_ms)
 
 
 _KINDS = frozenset(ServiceKind)
@@ -227,12 +244,49 @@ class Matcher:
         return applied_document(self._facts.manifests, namespace, kind, name)
 
     def candidates(self, namespace: str, stage: Stage) -> list[Candidate]:
-        """Return the candidates that could run a stage, sorted by service ID."""
+        """Return the candidates for a stage that is not a connector, sorted by service ID."""
         document = self.document(namespace, stage.kind, stage.service)
         if document is not None and document.spec.endpoint is not None:
             return self._static(namespace, stage, document, document.spec.endpoint)
+        return self._candidates(self._matching(namespace, stage, document), document)
+
+    def candidates_in(
+        self, record: PipelineRecord, stage: Stage, connector: StageConnector | None = None
+    ) -> list[Candidate]:
+        """Return the candidates for any stage of a recorded pipeline, sorted by service ID."""
+        namespace = record.pipeline_id.partition("/")[0]
+        connector = connector or self.connector(record.pipeline_id, stage)
+        if connector is None:
+            return self.candidates(namespace, stage)
+        built = self.built(record, stage.id, connector, record.hosts.get(stage.id, ()))
+        return [one for one in built if not one.service.problem]
+
+    def connector(self, pipeline_id: str, stage: Stage) -> StageConnector | None:
+        """Return a stage's connector, or None if it runs an ordinary service."""
+        namespace = pipeline_id.partition("/")[0]
+        return connector_of(pipeline_id, stage, self.document(namespace, stage.kind, stage.service))
+
+    def built(
+        self, record: PipelineRecord, stage: str, connector: StageConnector, hosts: Collection[str]
+    ) -> list[Candidate]:
+        """Return what these hosts have built from a stage's current config, or have rejected."""
+        name = (record.pipeline_id.partition("/")[0], connector.kind, connector.service)
+        digest = config_digest(record, stage, connector)
+        current = [one for one in self._by_name.get(name, ()) if one.config_digest == digest]
+        return [
+            one for one in self._candidates(current, None) if self.host_of(one.sidecar_id) in hosts
+        ]
+
+    def host_of(self, sidecar_id: str) -> str:
+        """Return the main process of a sidecar, which registers the connector host."""
+        sidecar = self._facts.sidecars.get(sidecar_id)
+        return (sidecar and sidecar.worker_of) or sidecar_id
+
+    def _candidates(
+        self, records: Iterable[ServiceRecord], document: ServiceDocument | None
+    ) -> list[Candidate]:
         found = []
-        for record in self._matching(namespace, stage, document):
+        for record in records:
             sidecar = self._facts.sidecars.get(record.sidecar_id)
             if sidecar is None:
                 continue
@@ -331,7 +385,11 @@ class Matcher:
     def offers(
         self, pipeline: Pipeline, extra: Iterable[ServiceDocument] = ()
     ) -> list[ServiceTraits]:
-        """Return the traits of a pipeline's services, under the names that its stages use."""
+        """Return the traits of a pipeline's services, under the names that its stages use.
+
+        The traits of a connector have the name of the stage's own service.
+        """
+        recorded = self._facts.pipelines.get(pipeline.id)
         fresh = {document.key: document for document in extra}
         found = []
         for stage in pipeline.stages:
@@ -339,6 +397,10 @@ class Matcher:
             document = fresh.get(key) or self.document(
                 pipeline.namespace, stage.kind, stage.service
             )
+            if connector := connector_of(pipeline.id, stage, document):
+                built = self.candidates_in(recorded, stage, connector) if recorded else ()
+                found += (_offer(o.service, stage)._replace(name=connector.service) for o in built)
+                continue
             declared = document is not None and document.spec.declares is not None
             for record in self._matching(pipeline.namespace, stage, document):
                 if record.described or declared:

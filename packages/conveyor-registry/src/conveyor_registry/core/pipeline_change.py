@@ -291,7 +291,7 @@ class DuplicatePipelines:
 
 def _ends(pipeline: Pipeline) -> object:
     return pipeline.namespace, frozenset(
-        (stage.kind, stage.service, frozenset((stage.config or {}).items()))
+        (stage.kind, stage.service, frozenset(stage.resolved().config.items()))
         for stage in pipeline.stages
         if stage.source or stage.sink
     )

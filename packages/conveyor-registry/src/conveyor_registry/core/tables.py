@@ -3,7 +3,8 @@
 A table is complete and sorted, so a sidecar can swap it atomically and equal inputs give equal
 tables. It has every pipeline in which the sidecar runs an instance, with the instances of all its
 stages, because the sidecar must know where to send records and from whom to accept them. It also
-has the source partitions that the sidecar reads, with their resume positions.
+has the source partitions that the sidecar reads, with their resume positions, and every pipeline
+for which the sidecar's connector host runs a stage.
 
 Comparisons ignore `revision`, so two tables are equal if nothing has changed for the sidecar. They
 also ignore positions, which are read only when a partition is assigned.
@@ -29,10 +30,11 @@ from conveyor_raft.router.state import RouterState
 from conveyor_registry.core.handover import surplus_of
 from conveyor_registry.core.matching import (
     applied_document,
+    config_digest,
     effective,
     parsed_pipeline,
 )
-from conveyor_registry.model import DocumentRefused, Pipeline, ServiceDocument
+from conveyor_registry.model import DocumentRefused, Pipeline, ServiceDocument, connector_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,8 +94,18 @@ class TablePartition:
 
 
 @dataclass(frozen=True, slots=True)
+class TableHosting:
+    """A connector stage, with the sidecars whose hosts must run its service."""
+
+    stage: str
+    service: str
+    config_digest: str
+    sidecar_ids: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class TablePipeline:
-    """A pipeline in which the sidecar runs at least one instance."""
+    """A pipeline in which the sidecar runs an instance or hosts a connector."""
 
     pipeline_id: str
     version: int
@@ -106,6 +118,7 @@ class TablePipeline:
     """The poison records that must not be delivered to any service of the pipeline."""
     table_stages: tuple[str, ...] = ()
     """The stages that accept tables."""
+    hosted: tuple[TableHosting, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,13 +136,19 @@ class SidecarTable:
 def table_for(state: RouterState, sidecar_id: str) -> SidecarTable:
     """Return a sidecar's table, which is empty if it is unregistered or has no work."""
     sidecar = state.sidecars.get(sidecar_id)
-    ids = sorted({row.pipeline_id for row in state.instances_on(sidecar_id)})
+    ids = {row.pipeline_id for row in state.instances_on(sidecar_id)}
+    if sidecar is not None and sidecar.host is not None:
+        ids.update(
+            record.pipeline_id
+            for record in state.pipelines.values()
+            if any(sidecar_id in hosts for hosts in record.hosts.values())
+        )
     return SidecarTable(
         sidecar_id=sidecar_id,
         boot_id="" if sidecar is None else sidecar.boot_id,
         pipelines=tuple(
             _pipeline(state, state.pipelines[pipeline_id], sidecar_id)
-            for pipeline_id in ids
+            for pipeline_id in sorted(ids)
             if pipeline_id in state.pipelines
         ),
         revision=state.table_revision,
@@ -202,6 +221,17 @@ class PipelineFacts:
         )
 
     @property
+    def hosted(self) -> tuple[TableHosting, ...]:
+        """The connector stages that have hosts, in document order."""
+        record, found = self.record, []
+        for stage in self._pipeline.stages if self._pipeline and record.hosts else ():
+            connector = connector_of(record.pipeline_id, stage, self._stages[stage.id].document)
+            if connector is not None and (hosts := record.hosts.get(stage.id)):
+                digest = config_digest(record, stage.id, connector)
+                found.append(TableHosting(stage.id, connector.service, digest, hosts))
+        return tuple(found)
+
+    @property
     def neighbours(self) -> dict[str, frozenset[str]]:
         """The adjacent stages of each stage. Empty if the document is unreadable."""
         edges = () if self._pipeline is None else self._pipeline.edges
@@ -268,6 +298,7 @@ def _pipeline(state: RouterState, record: PipelineRecord, sidecar_id: str) -> Ta
         ),
         quarantine=tuple(state.quarantine_of(record.pipeline_id)),
         table_stages=record.table_stages,
+        hosted=facts.hosted,
     )
 
 

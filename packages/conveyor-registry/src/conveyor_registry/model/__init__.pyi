@@ -7,6 +7,7 @@ them from their canonical bytes.
 
 from .apply_limits import APPLY_BYTES_MAX, APPLY_DOCUMENTS_MAX, too_much
 from .changes import Change, changes
+from .connectors import StageConnector, connector_of
 from .document import (
     API_VERSION,
     DOCUMENT_BYTES_MAX,
@@ -30,7 +31,7 @@ from .names import (
     split_endpoint,
 )
 from .namespace import NamespaceDocument, Quota
-from .pipeline import Edge, Pipeline, PipelineSpec, ResolvedStage, Stage
+from .pipeline import Edge, HostMatch, Pipeline, PipelineSpec, ResolvedStage, Stage
 from .policies import (
     BATCH_DEFAULT,
     CALL_TIMEOUT_DEFAULT_MS,
@@ -96,6 +97,7 @@ __all__ = [
     "Edge",
     "Endpoint",
     "Graph",
+    "HostMatch",
     "Match",
     "Metadata",
     "Miss",
@@ -120,11 +122,13 @@ __all__ = [
     "Slow",
     "SpillPolicy",
     "Stage",
+    "StageConnector",
     "WatermarkPolicy",
     "changes",
     "check",
     "check_configs",
     "check_services",
+    "connector_of",
     "document_of",
     "errors_of",
     "format_bytes",

@@ -147,7 +147,8 @@ CONFIG_ENTRIES_MAX = 256
 CONFIG_CHARACTERS_MAX = 64 << 10
 
 
-def _check_config(config: dict[str, str]) -> dict[str, str]:
+def check_config_size(config: dict[str, str]) -> dict[str, str]:
+    """Return a flat configuration, or raise `ValueError` if it exceeds the limits."""
     if len(config) > CONFIG_ENTRIES_MAX:
         raise ValueError(f"too many entries: {len(config)} (at most {CONFIG_ENTRIES_MAX})")
     size = sum(len(key) + len(value) for key, value in config.items())
@@ -175,7 +176,7 @@ Absent = _Absent()
 Config = Annotated[
     dict[str, str],
     Absent,
-    AfterValidator(_check_config),
+    AfterValidator(check_config_size),
     WithJsonSchema(TEXTS_SCHEMA | {"maxProperties": CONFIG_ENTRIES_MAX}),
 ]
 """A service's configuration: at most 256 string entries and 65,536 characters in total."""

@@ -6,7 +6,14 @@ from typing import Annotated, Any
 from pydantic import AfterValidator, BeforeValidator, WithJsonSchema
 from pydantic_core import PydanticCustomError
 
-from conveyor_registry.model.names import ENDPOINT, NAME_PATTERN, is_name, split_endpoint
+from conveyor_registry.model.names import (
+    CONNECTOR_PREFIX,
+    ENDPOINT,
+    NAME_PATTERN,
+    is_name,
+    nearest,
+    split_endpoint,
+)
 
 LABELS_MAX = 64
 LABEL_VALUE_LENGTH_MAX = 256
@@ -17,6 +24,9 @@ NAME_SCHEMA: dict[str, Any] = {
     "minimum": 0,
 }
 """The schema of a name. An all-digit name does not need quotes."""
+
+SERVICE_SCHEMA: dict[str, Any] = NAME_SCHEMA | {"pattern": f"^({CONNECTOR_PREFIX})?{NAME_PATTERN}$"}
+"""The schema of a service's name or `connector/TYPE`."""
 
 TEXTS_SCHEMA = {
     "type": ["object", "null"],
@@ -35,6 +45,14 @@ def _check_name(text: str) -> str:
             "beginning and ending with a letter or digit",
             {"text": f"{text[:80]!r}"},
         )
+    return text
+
+
+def _check_service(text: str) -> str:
+    prefix, slash, rest = text.partition("/")
+    if slash and prefix + slash != CONNECTOR_PREFIX and nearest(prefix, ["connector"]):
+        raise ValueError(f"write a connector as {CONNECTOR_PREFIX}{rest[:80]}")
+    _check_name(text.removeprefix(CONNECTOR_PREFIX))
     return text
 
 
@@ -80,6 +98,13 @@ Name = Annotated[
     WithJsonSchema(NAME_SCHEMA),
 ]
 """A name of at most 63 lower-case letters, digits and dashes."""
+
+ServiceOrConnector = Annotated[
+    str,
+    AfterValidator(_check_service),
+    WithJsonSchema(SERVICE_SCHEMA),
+]
+"""The name of a service, or `connector/TYPE`."""
 
 Endpoint = Annotated[
     str,

@@ -14,6 +14,8 @@ from typing import NamedTuple
 NAME_PATTERN = r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
 NAME_LENGTH_MAX = 63
 DEFAULT_NAMESPACE = "default"
+CONNECTOR_PREFIX = "connector/"
+"""Marks a connector type where a stage names its service. No name contains a slash."""
 
 _NAME = re.compile(NAME_PATTERN)
 ENDPOINT = re.compile(

@@ -14,9 +14,17 @@ from typing import Annotated, Any, ClassVar, Literal, NamedTuple, Self
 from pydantic import ConfigDict, Field, WithJsonSchema, field_validator, model_validator
 from pydantic_core import PydanticCustomError
 
-from conveyor_registry.model.document import Absent, Config, Document
-from conveyor_registry.model.name_fields import NAME_SCHEMA, Name
-from conveyor_registry.model.names import is_name, nearest
+from conveyor_registry.model.config_values import NestedConfig, nested_keys
+from conveyor_registry.model.document import Absent, Document
+from conveyor_registry.model.name_fields import (
+    NAME_SCHEMA,
+    SERVICE_SCHEMA,
+    Labels,
+    Name,
+    ServiceOrConnector,
+)
+from conveyor_registry.model.names import CONNECTOR_PREFIX, is_name, nearest
+from conveyor_registry.model.nested_config import flatten
 from conveyor_registry.model.policies import (
     BATCH_DEFAULT,
     CALL_TIMEOUT_DEFAULT_MS,
@@ -87,6 +95,13 @@ def _consent(schema: dict[str, Any]) -> None:
     }
 
 
+class HostMatch(ManifestPart):
+    """Criteria that select the connector hosts that may run a stage."""
+
+    labels: Labels = Field(default_factory=dict)
+    """Labels that a host must have, with these values."""
+
+
 class Stage(ManifestPart):
     """A pipeline step that runs one service: a source, transform, sink or lookup."""
 
@@ -96,28 +111,35 @@ class Stage(ManifestPart):
     """ID of the stage, unique within the pipeline. Edges, status output and dead letters refer to
     the stage by this ID.
     """
-    source: Name | None = None
-    """Name of the source service, which reads records into the pipeline."""
-    transform: Name | None = None
-    """Name of the transform service, which receives each record and emits zero or more records."""
-    sink: Name | None = None
-    """Name of the sink service, which writes records to their destination."""
+    source: ServiceOrConnector | None = None
+    """Name of the source service, which reads records into the pipeline, or `connector/TYPE`."""
+    transform: ServiceOrConnector | None = None
+    """Name of the transform service, which receives each record and emits zero or more records, or
+    `connector/TYPE`.
+    """
+    sink: ServiceOrConnector | None = None
+    """Name of the sink service, which writes records to their destination, or `connector/TYPE`."""
     lookup: Name | None = None
     """Name of the lookup service, which is queried with each record's key. The result is added to
     the record's headers.
     """
     parallelism: Annotated[Count, Field(ge=1, le=PARALLELISM_MAX)] | None = None
     """Desired number of instances; if fewer are registered, the pipeline runs with those and
-    reports the shortfall. Defaults to all registered instances, or to one if the service has a
-    static `endpoint`.
+    reports the shortfall. Defaults to all registered instances, or to one for a connector and for
+    a service with a static `endpoint`.
+    """
+    match: HostMatch | None = None
+    """For connectors, the hosts that may run the stage. Its labels override those of the service
+    document key by key.
     """
     retry: Annotated[RetryPolicy, one_object(), Absent] = RetryPolicy()
     """Retry policy for records that the service fails to process. Does not apply to sources, which
     are retried until they can read.
     """
-    config: Config | None = None
-    """String settings passed to the service with every call (`ctx.config` in Python). They override
-    the `config` of the service document key by key.
+    config: NestedConfig | None = None
+    """String settings passed to the service with every call (`ctx.config` in Python), or a
+    connector's settings, which may be nested. They override the `config` of the service document by
+    top-level key.
     """
     timeout_ms: Annotated[DurationMs, Within("1ms", "10m")] | None = None
     """Timeout of a single-record call, doubled for a batch; a call that times out is retried (does
@@ -174,9 +196,15 @@ class Stage(ManifestPart):
 
     @cached_property
     def service(self) -> str:
-        """The name of the service that runs the stage."""
+        """The name of the service that runs the stage, or `connector/TYPE`."""
         name: str = getattr(self, self.kind.lower())
         return name
+
+    def connector(self, document: ServiceDocument | None = None) -> str | None:
+        """Return the type of the stage's connector, or None if it runs an ordinary service."""
+        if self.service.startswith(CONNECTOR_PREFIX):
+            return self.service.removeprefix(CONNECTOR_PREFIX)
+        return None if document is None else document.spec.connector
 
     @property
     def on_miss(self) -> Miss:
@@ -186,7 +214,8 @@ class Stage(ManifestPart):
     def resolved(self, document: ServiceDocument | None = None) -> ResolvedStage:
         """Return the effective configuration, timeout and batch limits.
 
-        The stage overrides the service document, which overrides the defaults.
+        The stage overrides the service document, which overrides the defaults. A connector's
+        configuration is flattened.
         """
         config, timeout_ms, batch = {}, CALL_TIMEOUT_DEFAULT_MS, BATCH_DEFAULT
         if document is not None:
@@ -195,6 +224,8 @@ class Stage(ManifestPart):
             timeout_ms = timeout_ms if spec.timeout_ms is None else spec.timeout_ms
             batch = batch if spec.batch is None else spec.batch.over(batch)
         config.update(self.config or {})
+        if self.connector(document) or nested_keys(config):
+            config = flatten(config)
         return ResolvedStage(
             config=config,
             timeout_ms=timeout_ms if self.timeout_ms is None else self.timeout_ms,
@@ -258,17 +289,18 @@ class Edge(ManifestPart):
 def _both_forms(schema: dict[str, Any]) -> None:
     """Add the short form, optional edges and the size limits to the JSON Schema."""
     schema["properties"] |= {
-        "source": NAME_SCHEMA
+        "source": SERVICE_SCHEMA
         | {"description": "In the short form, the name of the source service."},
         "steps": {
             "type": ["array", "null"],
-            "items": NAME_SCHEMA,
+            "items": SERVICE_SCHEMA,
             "description": (
                 "In the short form, the names of the transforms between the source and the "
                 "sink, in order."
             ),
         },
-        "sink": NAME_SCHEMA | {"description": "In the short form, the name of the sink service."},
+        "sink": SERVICE_SCHEMA
+        | {"description": "In the short form, the name of the sink service."},
         "renamedFrom": {
             "type": ["object", "null"],
             "additionalProperties": NAME_SCHEMA,
@@ -437,11 +469,15 @@ def _write_out(spec: dict[str, Any]) -> None:
     if not isinstance(steps, list | tuple):
         raise PydanticCustomError("short_form", "steps must be a list of transform names")
     spec["stages"] = [
-        {"id": source, "source": source},
-        *({"id": step, "transform": step} for step in steps),
-        {"id": sink, "sink": sink},
+        {"id": _short_id(source), "source": source},
+        *({"id": _short_id(step), "transform": step} for step in steps),
+        {"id": _short_id(sink), "sink": sink},
     ]
     _write_out_renames(spec["stages"], spec.pop("renamedFrom", None))
+
+
+def _short_id(service: Any) -> Any:
+    return service.removeprefix(CONNECTOR_PREFIX) if isinstance(service, str) else service
 
 
 def _write_out_renames(stages: list[dict[str, Any]], renames: Any) -> None:

@@ -15,8 +15,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
+from conveyor_registry.model.nested_config import flatten, path_of
 from conveyor_registry.model.problem import Path, Problem
 
 PATH_LENGTH_MAX = 512
@@ -74,7 +75,7 @@ def join(parts: Iterable[str | Reference]) -> str:
     return text
 
 
-def check_config(config: Mapping[str, str], path: Path) -> list[Problem]:
+def check_config(config: Mapping[str, Any], path: Path) -> list[Problem]:
     """Return errors for malformed references and warnings for inline secrets.
 
     Args:
@@ -82,12 +83,12 @@ def check_config(config: Mapping[str, str], path: Path) -> list[Problem]:
         path: The path of the mapping in its document.
     """
     problems: list[Problem] = []
-    for key, value in config.items():
+    for key, value in flatten(config).items():
         refused: list[str] = []
-        parts = _split(value, refused)
-        problems += (Problem.error((*path, key), reason) for reason in refused)
+        parts, where = _split(value, refused), (*path, *path_of(key))
+        problems += (Problem.error(where, reason) for reason in refused)
         if len(parts) == 1 and isinstance(parts[0], str) and not refused and _tells(key, value):
-            problems.append(Problem.warning((*path, key), TOLD))
+            problems.append(Problem.warning(where, TOLD))
     return problems
 
 

@@ -12,8 +12,9 @@ from typing import Annotated, Literal, NamedTuple, Self
 from pydantic import AfterValidator, Field, WithJsonSchema, model_validator
 from pydantic_core import PydanticCustomError
 
-from conveyor_registry.model.document import Absent, Config, Document
-from conveyor_registry.model.name_fields import Endpoint, Labels
+from conveyor_registry.model.config_values import NestedConfig
+from conveyor_registry.model.document import Absent, Document
+from conveyor_registry.model.name_fields import Endpoint, Labels, Name
 from conveyor_registry.model.names import DEFAULT_NAMESPACE
 from conveyor_registry.model.policies import BatchPolicy, ManifestPart
 from conveyor_registry.model.secret_references import check_reference
@@ -161,6 +162,10 @@ class Declares(ManifestPart):
 class ServiceSpec(ManifestPart):
     """The contents of a service document."""
 
+    connector: Name | None = None
+    """Type of the connector that implements the service, such as `postgres`. `config` then holds
+    the connector's settings, and `match.labels` selects its hosts.
+    """
     match: Match | None = None
     """Criteria that identify a registered process as this service, all of which must match. By
     default, a process matches by its kind and the name that it reports in `Describe`.
@@ -181,9 +186,10 @@ class ServiceSpec(ManifestPart):
     """Secret reference to a token that is sent as `authorization: Bearer` with every call to
     `endpoint`. Requires `tls` unless the endpoint is on loopback.
     """
-    config: Config = Field(default_factory=dict)
-    """String settings passed to the service with every call (`ctx.config` in Python), limited to
-    256 entries and 65,536 characters in total. A stage can add and override keys.
+    config: NestedConfig = Field(default_factory=dict)
+    """String settings passed to the service with every call (`ctx.config` in Python), or a
+    connector's settings, which may be nested. They are limited to 256 values and 65,536 characters
+    in total, and a stage can add and override top-level keys.
     """
     timeout_ms: Annotated[DurationMs, Within("1ms", "10m")] | None = None
     """Timeout of a single-record call, doubled for a batch; a stage can override it. Defaults to
@@ -207,6 +213,21 @@ class ServiceDocument(Document):
     def service_kind(self) -> ServiceKind:
         """The kind as a `ServiceKind`."""
         return ServiceKind(self.kind)
+
+    @model_validator(mode="after")
+    def _check_connector(self) -> Self:
+        spec = self.spec
+        if spec.connector is None:
+            return self
+        if self.service_kind is ServiceKind.LOOKUP:
+            raise PydanticCustomError("connector", "a Lookup cannot have a connector")
+        if spec.endpoint is not None or spec.declares is not None:
+            raise PydanticCustomError(
+                "connector", "connector cannot be combined with endpoint or declares"
+            )
+        if spec.match is not None and (spec.match.port or spec.match.grpc_service):
+            raise PydanticCustomError("connector", "with a connector, match can have only labels")
+        return self
 
     @model_validator(mode="after")
     def _check_declares(self) -> Self:

@@ -12,7 +12,9 @@ an error: effectively-once and exactly-once depend on what the services declare.
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
-from conveyor_registry.model.document import DOCUMENT_BYTES_MAX
+from conveyor_registry.model.config_values import nested_keys
+from conveyor_registry.model.connectors import service_name
+from conveyor_registry.model.document import DOCUMENT_BYTES_MAX, check_config_size
 from conveyor_registry.model.graph import Graph
 from conveyor_registry.model.kinds import AnyDocument
 from conveyor_registry.model.names import is_loopback, nearest
@@ -34,6 +36,7 @@ IN_THE_CLEAR = (
     "records and secrets are sent to this endpoint in plaintext, even from a secured cluster; "
     "add tls"
 )
+NOT_A_STRING = "expected a string; only a connector's config can have lists and mappings"
 ORDER_IS_LOST = (
     "partition order is already lost upstream, on the edge from {of!r} to {to!r}; set order: "
     "partition on that edge too, or use order: key here"
@@ -74,13 +77,34 @@ def check_configs(document: AnyDocument) -> list[Problem]:
     """
     if isinstance(document, ServiceDocument):
         spec = document.spec
-        return [*check_config(spec.config, ("spec", "config")), *_check_way(spec)]
+        nested = () if spec.connector else nested_keys(spec.config)
+        return [
+            *(Problem.error(("spec", "config", key), NOT_A_STRING) for key in nested),
+            *check_config(spec.config, ("spec", "config")),
+            *_check_way(spec),
+        ]
     stages = document.stages if isinstance(document, Pipeline) else ()
     return [
         problem
         for index, stage in enumerate(stages)
         for problem in check_config(stage.config or {}, ("spec", "stages", index, "config"))
     ]
+
+
+def check_stage_config(stage: Stage, index: int, document: ServiceDocument | None) -> list[Problem]:
+    """Return the errors in a stage's `config` and `match` that depend on its service document."""
+    path: Path = ("spec", "stages", index)
+    if stage.connector(document):
+        try:
+            check_config_size(dict(stage.resolved(document).config))
+        except ValueError as error:
+            return [Problem.error((*path, "config"), f"with its service document, {error}")]
+        return []
+    found = [Problem.error((*path, "config", k), NOT_A_STRING) for k in nested_keys(stage.config)]
+    if stage.match is not None:
+        message = "allowed only for a connector; for another service, set match in its document"
+        found.append(Problem.error((*path, "match"), message))
+    return found
 
 
 def _check_way(spec: ServiceSpec) -> Iterator[Problem]:
@@ -135,6 +159,7 @@ def check_services(
     )
     problems: list[Problem] = []
     for index, stage in enumerate(pipeline.stages):
+        problems += check_stage_config(stage, index, known.document(stage))
         if not known.has(stage):
             problems.append(_absence(pipeline.namespace, stage, index, names))
         problems += _check_promise(pipeline, stage, index, known)
@@ -301,9 +326,19 @@ class _Known(NamedTuple):
         return cls(offers, here)
 
     def has(self, stage: Stage) -> bool:
-        """Return whether the stage's service is registered or has a document."""
+        """Return whether the stage's service is registered, has a document or is a connector."""
         key = stage.kind, stage.service
-        return key in self.offers or key in self.documents
+        return key in self.offers or key in self.documents or stage.connector() is not None
+
+    def document(self, stage: Stage) -> ServiceDocument | None:
+        """Return the stage's service document, or None."""
+        return self.documents.get((stage.kind, stage.service))
+
+    def traits(self, pipeline: Pipeline, stage: Stage) -> list[ServiceTraits]:
+        """Like `offered`, for the service of a stage."""
+        if stage.connector(self.document(stage)):
+            return self.offers.get((stage.kind, service_name(pipeline.id, stage.id)), [])
+        return self.offered(stage.kind, stage.service)
 
     def offered(self, kind: ServiceKind, name: str) -> list[ServiceTraits]:
         """Return the traits that a service's instances declare, or else its document."""
@@ -369,8 +404,20 @@ def _check_promise(
     promise = _PROMISES.get((delivery, stage.kind))
     if promise is None:
         return
-    offers = known.offered(stage.kind, stage.service)
+    offers = known.traits(pipeline, stage)
     path = _service_path(stage, index)
+    if connector := stage.connector(known.document(stage)):
+        # A connector has no service until its pipeline is applied. The planner checks it then.
+        if not all(getattr(offer, promise.attribute) for offer in offers):
+            yield Problem.error(
+                path,
+                f"{delivery.value} requires stage {stage.id!r} to declare {promise.words}, but the "
+                f"{connector} connector does not with this config; use at-least-once, or see "
+                f"`conveyor connectors describe {connector}` for its guarantee",
+            )
+        elif delivery is Delivery.EXACTLY_ONCE:
+            yield from _check_timeout(pipeline, stage, path, offers)
+        return
     needs = (
         f"{delivery.value} requires the {stage.kind} {stage.service!r} to declare {promise.words}"
     )
@@ -396,10 +443,10 @@ def _check_replayed_state(pipeline: Pipeline, known: _Known) -> Iterable[Problem
         stage.id
         for stage in pipeline.stages
         if stage.kind is ServiceKind.TRANSFORM
-        and any(offer.transactional for offer in known.offered(stage.kind, stage.service))
+        and any(offer.transactional for offer in known.traits(pipeline, stage))
     }
     for index, stage in enumerate(pipeline.stages if stateful else ()):
-        offers = known.offered(stage.kind, stage.service)
+        offers = known.traits(pipeline, stage)
         if stage.kind is not ServiceKind.SOURCE or all(one.stable_offsets for one in offers):
             continue
         if reached := sorted(stateful.intersection(Graph.of(pipeline).descendants([stage.id]))):

@@ -29,12 +29,21 @@ from conveyor_grpc.convert.sidecars import register_command
 from conveyor_grpc.errors import BusyError, ConflictError, RefusedError
 from conveyor_grpc.wire import sidecar_pb2 as wire
 from conveyor_raft.errors import CommandRejected
-from conveyor_raft.router import Outcome, RouterCommand, RouterState, ServiceHealth
+from conveyor_raft.router import (
+    Outcome,
+    RouterCommand,
+    RouterState,
+    ServiceHealth,
+    ServiceOffer,
+    levels,
+)
 from conveyor_raft.router.commands import RegisterSidecar
 from conveyor_raft.router.outcome import Refusal, RefusalCode
+from conveyor_raft.router.records import ServiceRecord, ServiceType
 from conveyor_raft.router.sidecars import check_registration
 from conveyor_registry.core.quotas import Quotas
 from conveyor_router.control_plane import ControlPlane
+from conveyor_sdk.wire.info_pb2 import ServiceDescription
 
 PAUSE_PER_SIDECAR_S, PAUSE_MAX_S = 0.0002, 0.2
 SIDECARS_MAX, SERVICES_MAX = 128, 512
@@ -199,17 +208,29 @@ class Registrations:
 
 
 def is_incomplete(request: wire.RegisterSidecarRequest, state: RouterState) -> bool:
-    """Return whether a registration was stored without some of its services' fields."""
+    """Return whether a registration was stored without its host or some services' fields."""
+    sidecar = state.sidecars.get(request.sidecar_id)
+    if request.HasField("connectors") and sidecar is not None and sidecar.host is None:
+        return True
     return any(
         record.sidecar_id == request.sidecar_id
         and (
             (said.database, said.prepared_timeout.ToMilliseconds(), said.no_partitions)
             != (record.database, record.prepared_timeout_ms, record.no_partitions)
             or said.accepts_tables != record.accepts_tables
+            or _lacks_trait(said, record)
         )
         for one in request.services
         for said in [one.description]
         if (record := state.services.get(one.service_id)) is not None
+    )
+
+
+def _lacks_trait(said: ServiceDescription, record: ServiceRecord) -> bool:
+    return any(
+        getattr(said, trait) and not getattr(record, trait)
+        for trait in levels.CONNECTOR_TRAITS
+        if trait != "hears_of_end" or record.service_type is ServiceType.SINK
     )
 
 
@@ -221,12 +242,13 @@ def _for_each_release(command: RegisterSidecar) -> list[RegisterSidecar]:
         "health_reason": NO_PARTITIONS,
     }
     second = [s.model_copy(update=waiting) if s.no_partitions else s for s in command.services]
-    second = [s.model_copy(update={"accepts_tables": False}) for s in second]
+    unset = {trait: ServiceOffer.model_fields[trait].default for trait in levels.CONNECTOR_TRAITS}
+    second = [s.model_copy(update={"accepts_tables": False, **unset}) for s in second]
     first = [s.model_copy(update={"database": "", "prepared_timeout_ms": 0}) for s in second]
     versions = [command]
     for services in map(tuple, (second, first)):
-        if services != versions[-1].services:
-            versions.append(command.model_copy(update={"services": services}))
+        if services != versions[-1].services or versions[-1].host is not None:
+            versions.append(command.model_copy(update={"services": services, "host": None}))
     return versions
 
 

@@ -57,7 +57,7 @@ class TableBook:
         self._places: defaultdict[str, set[str]] = defaultdict(set)
 
     def pipelines_of(self, sidecar_id: str) -> list[str]:
-        """Return the sorted IDs of the pipelines in which a sidecar runs an instance."""
+        """Return the sorted IDs of the pipelines in a sidecar's table."""
         return sorted(self._places.get(sidecar_id, ()))
 
     def catch_up(self, state: RouterState, concerned: set[str]) -> Iterator[None]:

@@ -182,7 +182,7 @@ class PipelinePart:
         documents: The keys of the documents that its stages refer to, whether or not they exist.
         quarantined: Whether it has quarantined records.
         instances: The instances, sorted by stage and index.
-        own: The instances, by sidecar.
+        own: The instances, by sidecar. A sidecar that only hosts connectors has an empty list.
         owned: The source partitions, by sidecar.
     """
 
@@ -195,11 +195,15 @@ class PipelinePart:
         self.documents = facts.document_keys
         quarantine = state.quarantine_of(self.pipeline_id)
         self.quarantined = bool(quarantine)
-        self._head_with = partial(head_message, facts.record, facts.documents, quarantine)
+        hosted = facts.hosted
+        self._hosts = {sidecar_id for one in hosted for sidecar_id in one.sidecar_ids}
+        self._head_with = partial(
+            head_message, facts.record, facts.documents, quarantine, hosted=hosted
+        )
         self.head = self._head(state)
         self._neighbours = facts.neighbours
         self.instances = {part.name: part for part in instances}
-        self.own: dict[str, list[InstancePart]] = {}
+        self.own: dict[str, list[InstancePart]] = {one: [] for one in self._hosts}
         stages: defaultdict[str, list[InstancePart]] = defaultdict(list)
         for part in self.instances.values():
             self.own.setdefault(part.sidecar_id, []).append(part)
@@ -245,7 +249,7 @@ class PipelinePart:
             kept += [part for part in after if part.sidecar_id == sidecar_id]
             new.own[sidecar_id] = sorted(kept, key=lambda part: part.name)
             new._run.pop(sidecar_id, None)
-            if not kept:
+            if not kept and sidecar_id not in self._hosts:
                 del new.own[sidecar_id]
         for stage in {name[0] for name in names}:
             parts = [part for name, part in new.instances.items() if name[0] == stage]

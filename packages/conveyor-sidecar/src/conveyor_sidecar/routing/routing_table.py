@@ -153,7 +153,7 @@ def translate(table: table_pb2.SidecarTable, before: Routes | None = None) -> Ro
     records = before.records
     parts: list[Part] = []
     for entry in table.pipelines:
-        if entry.phase not in _RUNNING_PHASES:
+        if entry.phase not in _RUNNING_PHASES or _only_hosts(entry, table.sidecar_id):
             continue
         known = before.parts.get(entry.pipeline)
         if known is not None and known.entry == _bytes_of(entry):
@@ -181,6 +181,11 @@ def translate(table: table_pb2.SidecarTable, before: Routes | None = None) -> Ro
         records=records,
         parts={part.pipeline.name: part for part in parts},
     )
+
+
+def _only_hosts(entry: table_pb2.TablePipeline, sidecar_id: str) -> bool:
+    """Return whether a pipeline is in the table only so that its connectors are configured."""
+    return bool(entry.hosted) and all(one.sidecar_id != sidecar_id for one in entry.instances)
 
 
 def _bytes_of(entry: table_pb2.TablePipeline) -> bytes:
@@ -327,7 +332,8 @@ def _stage(
         ),
         batch=routes.BatchPolicy(*resolved.batch),
         timeout_ms=timeout_ms,
-        config=text_config(dict(resolved.config)),
+        # A connector receives its config, with its secrets, once from its host.
+        config=text_config({} if stage.connector(document) else dict(resolved.config)),
         stable_offsets=stable,
         watermark=routes.WatermarkPolicy(
             disorder_ms=watermark.max_out_of_orderness_ms, idle_ms=watermark.idle_timeout_ms
@@ -379,9 +385,26 @@ def _partitions(
         if item.sidecar_id == sidecar_id and item.capabilities.push
     ]
     found = (*map(_partition, entry.partitions), *pushed)
+    if entry.origins and (other := _other_origins(entry, sidecar_id)):
+        found = tuple(replace(one, draining=True) if one.stage in other else one for one in found)
     if not entry.storage_ids:
         return found
     return tuple(replace(one, identity=_identity(entry, one.stage)) for one in found)
+
+
+def _other_origins(entry: table_pb2.TablePipeline, sidecar_id: str) -> set[str]:
+    """Return the sources whose local service may no longer read the input of their positions.
+
+    The routers revoke their partitions too, but only with a later table.
+    """
+    digests = {one.stage: one.config_digest for one in entry.hosted}
+    return {
+        item.stage
+        for item in entry.instances
+        if item.sidecar_id == sidecar_id and item.stage in entry.origins
+        if item.capabilities.origin not in {"", entry.origins[item.stage]}
+        or item.capabilities.config_digest != digests.get(item.stage, "")
+    }
 
 
 def _partition(item: table_pb2.SourcePartition) -> routes.SourcePartition:
