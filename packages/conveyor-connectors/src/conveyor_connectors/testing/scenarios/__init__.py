@@ -1,0 +1,1 @@
+"""The conformance scenarios, by kind of connector."""
