@@ -79,6 +79,8 @@ class LocalProcess:
         command: The program and its arguments.
         environment: Variables to set in addition to the caller's.
         log: The file to which standard output and standard error are appended.
+        directory: The working directory. Defaults to the caller's.
+        output: A file that receives standard output instead of `log`.
     """
 
     name: str
@@ -86,18 +88,21 @@ class LocalProcess:
     log: Path
     environment: Mapping[str, str] = field(default_factory=dict)
     _process: subprocess.Popen[bytes] | None = None
+    directory: Path | None = field(default=None, kw_only=True)
+    output: Path | None = field(default=None, kw_only=True)
 
     def start(self) -> None:
         """Start the process. Raise `ProcessFailedError` if it is already running."""
         if self.running:
             raise ProcessFailedError(f"{self.name} is already running as process {self.pid}")
         self.log.parent.mkdir(parents=True, exist_ok=True)
-        with self.log.open("ab") as log:
+        with self.log.open("ab") as log, (self.output or self.log).open("ab") as output:
             self._process = subprocess.Popen(
                 list(self.command),
                 stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=subprocess.STDOUT,
+                stdout=output,
+                stderr=log,
+                cwd=self.directory,
                 env={**os.environ, **self.environment},
                 start_new_session=True,
             )

@@ -22,8 +22,14 @@ from conveyor_raft.cli.lazy_group import examples
     "kind", type=click.Choice(SCHEMA_KINDS, case_sensitive=False), default=SCHEMA_KINDS[0]
 )
 def schema(kind: str) -> None:
-    """Print the JSON Schema for manifests, one document kind, or settings."""
-    click.echo(json.dumps(json_schema(kind), indent=2))
+    """Print the JSON Schema for manifests, one document kind, or settings.
+
+    The schemas of manifests include the `config` of every installed connector.
+    """
+    # This import is slow, and `conveyor completion` does not need it.
+    from conveyor_cli.connectors.editor_schema import with_connectors  # noqa: PLC0415
+
+    click.echo(json.dumps(with_connectors(json_schema(kind)), indent=2))
 
 
 @click.command(

@@ -1,4 +1,4 @@
-"""Stop the router and sidecar of `conveyor dev` if that command is killed.
+"""Stop the router, sidecar and connector host of `conveyor dev` if that command is killed.
 
 The guard is a separate process that reads their process IDs from a pipe. The pipe closes when
 `conveyor dev` exits, for whatever reason.
@@ -21,7 +21,10 @@ class Guard:
         self._process = process
 
     def watch(self, *pids: int) -> None:
-        """Have the guard terminate these processes if the current process dies."""
+        """Have the guard terminate these processes if the current process dies.
+
+        Each call replaces the previous list, because the ID of an exited process can be reused.
+        """
         if self._process.stdin is not None:
             self._process.stdin.write(" ".join(map(str, pids)) + "\n")
             self._process.stdin.flush()
@@ -45,8 +48,8 @@ def guard() -> Iterator[Guard]:
 
 def main() -> None:
     """Wait for the pipe to close, then terminate the processes that it named."""
-    pids = [int(pid) for line in sys.stdin for pid in line.split()]
-    for pid in pids:
+    lines = ["", *sys.stdin]
+    for pid in map(int, lines[-1].split()):
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGTERM)
 

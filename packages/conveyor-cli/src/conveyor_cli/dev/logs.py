@@ -30,8 +30,8 @@ class LogReader:
                 file.seek(start)
                 text, newline, _ = file.read().rpartition(b"\n")
             self._read[log] = start + len(text) + len(newline)
-            for line in text.decode(errors="replace").splitlines() if newline else ():
-                yield name, line
+            for line in text.splitlines() if newline else ():
+                yield name, line.decode(errors="replace")
             if self._read[log] > LOG_BYTES_MAX:
                 os.truncate(log, 0)
                 self._read[log] = 0

@@ -42,7 +42,8 @@ def find(path: Path) -> Project:
     still belongs to the project.
     """
     directory = path if path.is_dir() else path.parent
-    entries = sorted(entry for entry in directory.iterdir() if entry.is_file())
+    suffixes = (".py", *SUFFIXES)
+    entries = sorted(one for one in directory.iterdir() if one.suffix in suffixes and one.is_file())
     programs = [entry for entry in entries if entry.suffix == ".py" and _declares(entry)]
     manifests = [entry for entry in entries if entry.suffix in SUFFIXES and _is_manifest(entry)]
     if path.suffix == ".py":

@@ -67,6 +67,13 @@ class Screen:
         for line in text.splitlines():
             self._print(front + (click.style(line, fg=colour) if colour else line))
 
+    def print_record(self, line: str) -> None:
+        """Print a line of the `stdout` sink without a prefix, so that it can be piped."""
+        if self._live is None:
+            click.echo(line)
+        else:
+            self._live.console.print(shown(line), soft_wrap=True)
+
     def show(self, pipelines: Sequence[wire.PipelineStatusResponse]) -> None:
         """Show the current status of the pipelines."""
         if self._live is not None:
