@@ -44,7 +44,16 @@ WAYS = {
     },
 }
 LIBRARY = pytest.param("gRPC library", marks=pytest.mark.long)
-OF_SIDECARS = ("DeadLetters", "Accounts", "Taps", "Settings", "DataPlane", "StageState", "Ingress")
+OF_SIDECARS = (
+    "DeadLetters",
+    "ConnectorChecks",
+    "Accounts",
+    "Taps",
+    "Settings",
+    "DataPlane",
+    "StageState",
+    "Ingress",
+)
 
 
 @source(name="numbers", bounded=True)

@@ -46,6 +46,7 @@ control.v1.Barrier/Announce - -
 control.v1.Barrier/Prepare - -
 control.v1.CheckpointService/CommitPositions s s
 control.v1.CheckpointService/GetPositions sroA sroA
+control.v1.ConnectorChecks/Check oA oA
 control.v1.DeadLetters/Drop oA oA
 control.v1.DeadLetters/ListGroups roA roA
 control.v1.DeadLetters/Read roA roA
@@ -111,6 +112,8 @@ raft.v1.Raft/SendSnapshot - -
 raft.v1.RaftAdmin/ChangeMembership - -
 raft.v1.RaftAdmin/GetStatus - -
 raft.v1.RaftAdmin/TransferLeadership - -
+service.v1.ConnectorHost/Check - -
+service.v1.ConnectorHost/Configure - -
 service.v1.DataPlane/Greet sb s
 service.v1.DataPlane/Lanes sb s
 service.v1.Ingress/Push sbofA soA

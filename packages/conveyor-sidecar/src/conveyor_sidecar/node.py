@@ -33,6 +33,7 @@ from conveyor_grpc.settings_service import SettingsServicer
 from conveyor_grpc.vitals import own_vitals, setting_texts
 from conveyor_grpc.wire import sidecar_pb2, table_pb2
 from conveyor_grpc.wire.accounts_pb2_grpc import add_AccountsServicer_to_server
+from conveyor_grpc.wire.connector_checks_pb2_grpc import add_ConnectorChecksServicer_to_server
 from conveyor_grpc.wire.settings_pb2_grpc import add_SettingsServicer_to_server
 from conveyor_grpc.wire.taps_pb2_grpc import add_TapsServicer_to_server
 from conveyor_sdk.carrier import StreamLimits
@@ -52,6 +53,8 @@ from conveyor_sidecar.cluster_client import (
 from conveyor_sidecar.cluster_client.registration import engine_options, local_services
 from conveyor_sidecar.cluster_client.session import ClusterSession
 from conveyor_sidecar.cluster_client.vitals import TOLD_SETTINGS
+from conveyor_sidecar.connector_host import SERVICE as CHECKS_SERVICE
+from conveyor_sidecar.connector_host import ConnectorHostLink
 from conveyor_sidecar.core import effects, events
 from conveyor_sidecar.core.account.statistics import EngineStatistics
 from conveyor_sidecar.core.engine import Engine
@@ -60,6 +63,7 @@ from conveyor_sidecar.data_plane.ingress import INGRESS_SERVICE, Ingress, add_in
 from conveyor_sidecar.data_plane.server import DataPlane
 from conveyor_sidecar.dead_letters.dead_letters import DeadLetters
 from conveyor_sidecar.discovery import FoundProcess, LocalProcesses, PortScanner, identify
+from conveyor_sidecar.discovery.socket_changes import watch_sockets
 from conveyor_sidecar.drain import end_what_was_begun, end_with_others
 from conveyor_sidecar.effect_table import effect_table
 from conveyor_sidecar.errors import BindError, LocalTokenError, SidecarError
@@ -190,7 +194,7 @@ class SidecarNode:
             )
             on_started()
             tasks = [
-                asyncio.create_task(self._local_processes.watch(), name="discovery"),
+                *self._start_discovery(),
                 asyncio.create_task(self._session.run(), name="cluster session"),
             ]
             if security is not None:
@@ -215,6 +219,17 @@ class SidecarNode:
             raise SidecarError(
                 f"the sidecar stopped after a fatal error: {reason}"
             ) from self._fatal
+
+    def _start_discovery(self) -> list[asyncio.Task[None]]:
+        """Start scanning for services, and configuring a connector host if there can be one."""
+        processes, sockets = self._local_processes, self._settings.discovery.sockets
+        tasks = [asyncio.create_task(processes.watch(), name="discovery")]
+        if sockets is not None and self._identity.worker.number == 1:
+            tasks += [
+                asyncio.create_task(watch_sockets(sockets, processes.scan_soon), name="sockets"),
+                asyncio.create_task(self._host.run(), name="connector host"),
+            ]
+        return tasks
 
     async def _prove(self, stopping: asyncio.Event) -> PeerSecurity | None:
         """Obtain this sidecar's certificate, if it is configured to have one."""
@@ -318,6 +333,13 @@ class SidecarNode:
         server.add(TAPS_SERVICE, self._taps, add_TapsServicer_to_server)
         states = StageStates(lambda: self._local_processes.processes, self._token)
         server.add(STATES_SERVICE, states, add_StageStateServicer_to_server)
+        self._host = ConnectorHostLink(
+            lambda: self._local_processes.processes,
+            self._local.secrets.value,
+            namespace=self._settings.namespace,
+            token=self._token,
+        )
+        server.add(CHECKS_SERVICE, self._host, add_ConnectorChecksServicer_to_server)
         live = SettingsServicer(self._live)
         server.add(SETTINGS_SERVICE, live, add_SettingsServicer_to_server)
 
@@ -429,6 +451,7 @@ class SidecarNode:
     async def _leave(self) -> None:
         """Drain within the timeout, then deregister."""
         self._draining = True
+        self._host.on_table(None)
         self._ingress.leave()
         await self._data_plane.set_serving(False)
         if not self._session.may_be_registered:
@@ -517,6 +540,7 @@ class SidecarNode:
 
     async def _after_scan(self) -> None:
         """Close unused connections, and retry registrations that conflicted."""
+        self._host.refresh()
         await self._local.look_again()
         await self._services.retain(self._table.routes.service_endpoints)
         await self._peers.retain(self._table.routes.peer_endpoints)
@@ -565,6 +589,7 @@ class SidecarNode:
             self._local.update(new.services)
             self._post(events.TableChanged(new.table))
         if not self._draining:
+            self._host.on_table(table)
             self._tasks.start(self._data_plane.set_serving(True), "serving")
         logger.info(
             "applied routing table revision %d: %s",

@@ -50,6 +50,8 @@ class Worker:
 
     def _takes_part(self, service: wire.LocalService) -> bool:
         description = service.description
+        if description.config_digest:
+            return self.number == 1  # The routers chose the sidecar that registered the host.
         if description.kind == info_pb2.KIND_SOURCE:
             return not description.push or self.number == 1  # Applications push to worker 1.
         # Services usually have consecutive ports, which this spreads across the workers.

@@ -108,8 +108,9 @@ class HostedStage:
         self._trouble = ""
         description.config_digest = self._wanted.config_digest
         description.uses_local_paths = self._is_local
-        is_unknown = callable(getattr(self.service, "origin", None)) and not description.origin
-        if self._origin and not is_unknown:
+        if description.no_partitions:
+            description.origin = ""  # A service may learn its origin with its first partition.
+        elif self._origin:
             description.origin = traits.whole_origin(self._origin, description.origin)
         return description
 

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import click
+from pydantic import TypeAdapter, ValidationError
 
 from conveyor_config.errors import ConfigError
 from conveyor_connectors.catalog import Catalog
@@ -18,6 +19,7 @@ from conveyor_connectors.host.policy_file import load_policy
 from conveyor_connectors.host.server import HostSettings, offer_of, serving
 from conveyor_connectors.host.sockets import PATH_BYTES_MAX, WORKER_SOCKETS, worker_socket
 from conveyor_registry.model import is_name
+from conveyor_registry.model.name_fields import Labels
 from conveyor_sdk._runtime.stop_signals import stop_signals
 from conveyor_sdk.log_lines import standard_error_handler
 from conveyor_sdk.process.local_token import TokenError, local_token
@@ -110,16 +112,12 @@ async def _run(settings: HostSettings, catalog: Catalog) -> None:
 
 
 def _labels(given: Sequence[str]) -> dict[str, str]:
-    labels = {}
-    for label in given:
-        key, equals, value = label.partition("=")
-        if not equals or not 0 < len(key) <= 63 or len(value) > 256:
-            message = f"{label!r} is not KEY=VALUE, with at most 63 and 256 characters"
-            raise click.BadParameter(message, param_hint="--label")
-        labels[key] = value
-    if len(labels) > 64:
-        raise click.BadParameter("a host has at most 64 labels", param_hint="--label")
-    return labels
+    if not all("=" in label for label in given):
+        raise click.BadParameter("write a label as KEY=VALUE", param_hint="--label")
+    try:
+        return TypeAdapter(Labels).validate_python(dict(label.split("=", 1) for label in given))
+    except ValidationError as error:
+        raise click.BadParameter(error.errors()[0]["msg"], param_hint="--label") from None
 
 
 def _socket_directory(given: Path) -> Path:

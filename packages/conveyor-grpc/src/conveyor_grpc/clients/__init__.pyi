@@ -2,6 +2,7 @@
 
 from .accounts import AccountsClient
 from .checkpoint import CheckpointClient
+from .connector_checks import ConnectorChecksClient
 from .dead_letters import DeadLettersClient
 from .registry import RegistryClient
 from .router_admin import RouterAdminClient
@@ -12,6 +13,7 @@ from .taps import TapsClient
 __all__ = [
     "AccountsClient",
     "CheckpointClient",
+    "ConnectorChecksClient",
     "DeadLettersClient",
     "RegistryClient",
     "RouterAdminClient",

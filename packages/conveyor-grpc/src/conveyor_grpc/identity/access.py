@@ -85,6 +85,7 @@ _SERVICES: Mapping[str, Mapping[str, frozenset[Role]]] = {
     },
     "conveyor.control.v1.Accounts": {"ReadAccounts": _READERS},
     "conveyor.control.v1.Taps": {"Tap": _READERS},
+    "conveyor.control.v1.ConnectorChecks": {"Check": _OPERATORS},
     "conveyor.control.v1.Settings": {"ListSettings": _READERS, "ChangeSettings": _OPERATORS},
     "conveyor.service.v1.DataPlane": {"Lanes": _SIDECARS, "Greet": _SIDECARS},
     "conveyor.service.v1.StageState": {

@@ -24,6 +24,7 @@ from dataclasses import dataclass, field, replace
 
 from conveyor_config import SidecarSettings
 from conveyor_grpc.clients import SidecarClient
+from conveyor_grpc.convert.connectors import host_offer
 from conveyor_grpc.convert.failures import to_control_error
 from conveyor_grpc.convert.services import NO_PARTITIONS, local_offer
 from conveyor_grpc.errors import InvalidRequestError
@@ -31,7 +32,7 @@ from conveyor_grpc.wire import registry_pb2
 from conveyor_grpc.wire import sidecar_pb2 as wire
 from conveyor_sdk.wire import info_pb2
 from conveyor_sidecar.core.options import EngineOptions
-from conveyor_sidecar.discovery import DescribedService, FoundProcess
+from conveyor_sidecar.discovery import DescribedService, FoundProcess, connector_host
 from conveyor_sidecar.worker import ALONE, Worker
 
 logger = logging.getLogger(__name__)
@@ -103,22 +104,27 @@ class Registrar:
             ControlError: The registration failed or its outcome is unknown; retry it.
         """
         identity = self._identity
+        processes = tuple(processes)
+        offer = self._offer(processes)
         found = [one for each in processes for one in local_services(identity.sidecar_id, each)]
         services = identity.worker.part_of(found)
         for service in services:
             if service.service_id in self._withdrawn:
                 service.health = registry_pb2.SERVICE_HEALTH_UNHEALTHY
                 service.reason = self._withdrawn[service.service_id][0][:256]
+            elif service.description.problem:
+                service.health = registry_pb2.SERVICE_HEALTH_UNHEALTHY
+                service.reason = service.description.problem[:256]
             elif service.description.no_partitions:
                 service.health = registry_pb2.SERVICE_HEALTH_UNHEALTHY
                 service.reason = NO_PARTITIONS
         if self._unfit or len({service.service_id for service in services}) < len(services):
             services = self._fit(services)
         try:
-            response = await self._send(endpoint, services)
+            response = await self._send(endpoint, services, offer)
         except InvalidRequestError:
             services = self._fit(services)
-            response = await self._send(endpoint, services)
+            response = await self._send(endpoint, services, offer)
         self.registrations_total += 1
         self._registered_s = asyncio.get_running_loop().time()
         logger.info(
@@ -131,7 +137,10 @@ class Registrar:
         return response
 
     async def _send(
-        self, endpoint: str, services: list[wire.LocalService]
+        self,
+        endpoint: str,
+        services: list[wire.LocalService],
+        offer: info_pb2.ConnectorOffer | None,
     ) -> wire.RegisterSidecarResponse:
         identity = self._identity
         return await self._client.register_sidecar(
@@ -145,8 +154,22 @@ class Registrar:
                 version=identity.version,
                 services=services,
                 worker_of=identity.worker.worker_of,
+                connectors=offer,
             )
         )
+
+    def _offer(self, processes: Iterable[FoundProcess]) -> info_pb2.ConnectorOffer | None:
+        """Return the offer of the connector host, which belongs to the first worker."""
+        host = connector_host(processes)
+        if host is None or self._identity.worker.number != 1:
+            return None
+        offer = info_pb2.ConnectorOffer.FromString(host.connectors or b"")
+        try:
+            host_offer(offer)
+        except ValueError as error:
+            logger.warning("skipping the connector host: %s", to_control_error(error))
+            return None
+        return offer
 
     def _fit(self, services: list[wire.LocalService]) -> list[wire.LocalService]:
         """Return the valid services, and log the reason for each invalid one once."""
@@ -241,12 +264,20 @@ def description(service: DescribedService) -> info_pb2.ServiceDescription:
         partitions=service.partitions,
         stable_offsets=service.stable_offsets,
         bounded=service.hears_of_end if service.kind == "transform" else service.bounded,
+        hears_of_end=service.hears_of_end and service.kind == "sink",
         idempotent=service.idempotent,
         transactional=service.transactional,
         database=service.database,
         no_partitions=service.no_partitions,
         push=service.push,
         accepts_tables=service.accepts_tables,
+        origin=service.origin,
+        hears_early=service.hears_early,
+        needs_order=service.needs_order,
+        needs_stable_offsets=service.needs_stable_offsets,
+        config_digest=service.config_digest,
+        problem=service.problem,
+        uses_local_paths=service.uses_local_paths,
     )
     if service.call_timeout_ms:
         message.call_timeout.FromMilliseconds(service.call_timeout_ms)

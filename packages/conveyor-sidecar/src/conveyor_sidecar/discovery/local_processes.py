@@ -20,6 +20,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 from conveyor_sidecar.discovery.port_scan import PortScanner
 from conveyor_sidecar.discovery.reflection import FoundProcess
@@ -72,6 +73,7 @@ class LocalProcesses:
         self.ending_max_s = ending_max_s
         self._ending: dict[FoundProcess, tuple[float, int]] = {}
         self._expecting_until = 0.0
+        self._due = asyncio.Event()
         self.processes: Processes = ()
 
     async def watch(self) -> None:
@@ -81,9 +83,15 @@ class LocalProcesses:
         finally:
             await self._scanner.close()
 
+    def scan_soon(self) -> None:
+        """Scan now, and more often for a while, because a process is starting or has exited."""
+        self._expecting_until = asyncio.get_running_loop().time() + _RESTART_S
+        self._due.set()
+
     async def _watch(self) -> None:
         first = True
         while True:
+            self._due.clear()
             found = await self._scanner.scan()
             found += self._still_ending(found)
             if first or set(found) != set(self.processes):
@@ -126,5 +134,8 @@ class LocalProcesses:
         left_s = min(self.interval_s, _EXPECTING_S) if expecting else self.interval_s
         while left_s > 0 and all(self._in_use(one) for one in self._ending):
             pause_s = min(left_s, _LOOK_S) if self._ending else left_s
-            await asyncio.sleep(pause_s)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(pause_s):
+                    await self._due.wait()
+                return
             left_s -= pause_s

@@ -243,6 +243,8 @@ async def _connect(endpoint: str) -> tuple[asyncio.StreamReader, asyncio.StreamW
 def _names(found: FoundProcess) -> str:
     if found.services:
         return ", ".join(f"{service.kind} {service.name}" for service in found.services)
+    if found.connectors is not None:
+        return "a connector host"
     if found.described:
         return "a process that offers no services"
     return "a service without ServiceInfo (" + ", ".join(found.listed) + ")"

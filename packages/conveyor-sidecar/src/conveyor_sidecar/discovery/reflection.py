@@ -16,6 +16,7 @@ a Conveyor service, so other programs on a scanned port never see it.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 import grpc
@@ -52,6 +53,7 @@ _SERVICES_MAX = 64
 _LABELS_MAX = 64
 _PARTITIONS_MAX = 10_000
 _PARTITION_CHARACTERS_MAX = 253
+_PROBLEM_CHARACTERS_MAX = 1_024
 _BUSY = (grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.DEADLINE_EXCEEDED)
 
 
@@ -78,6 +80,13 @@ class DescribedService:
     database: str = ""
     no_partitions: bool = False
     accepts_tables: bool = False
+    origin: str = ""
+    hears_early: bool = False
+    needs_order: bool = False
+    needs_stable_offsets: bool = False
+    config_digest: str = ""
+    problem: str = ""
+    uses_local_paths: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,6 +103,8 @@ class FoundProcess:
     described: bool = False
     sdk: str = ""
     boot: str = ""
+    connectors: bytes | None = None
+    """The serialized `ConnectorOffer`, if the process is a connector host."""
 
     @property
     def kinds(self) -> tuple[str, ...]:
@@ -145,6 +156,7 @@ async def _identify(
         described=True,
         sdk=answer.sdk[:64],
         boot=answer.boot[:64],
+        connectors=_offer(endpoint, answer),
     )
 
 
@@ -202,6 +214,15 @@ async def _describe(
     return answer
 
 
+def _offer(endpoint: str, answer: info_pb2.DescribeResponse) -> bytes | None:
+    """Return a host's offer. Hosts receive secrets, and any local user can listen on a port."""
+    if not (answer.HasField("connectors") and endpoint.startswith("unix:")):
+        return None
+    types = [one for one in answer.connectors.types if is_name(one.name)]
+    offer = info_pb2.ConnectorOffer(types=types, labels=answer.connectors.labels)
+    return offer.SerializeToString(deterministic=True)
+
+
 def _service(endpoint: str, item: info_pb2.ServiceDescription) -> DescribedService:
     kind = _KIND_OF_NUMBER.get(item.kind)
     if kind is None:
@@ -238,9 +259,16 @@ def _service(endpoint: str, item: info_pb2.ServiceDescription) -> DescribedServi
         database=item.database,
         push=item.push,
         accepts_tables=item.accepts_tables and kind in ("transform", "sink"),
-        hears_of_end=item.hears_of_end and kind == "transform",
+        hears_of_end=item.hears_of_end and kind in ("transform", "sink"),
         call_timeout_ms=item.call_timeout.ToMilliseconds() if item.HasField("call_timeout") else 0,
         prepared_timeout_ms=item.prepared_timeout.ToMilliseconds(),
+        origin=item.origin if kind == "source" else "",
+        hears_early=item.hears_early and kind == "source",
+        needs_order=item.needs_order,
+        needs_stable_offsets=item.needs_stable_offsets,
+        config_digest=item.config_digest,
+        problem=item.problem[:_PROBLEM_CHARACTERS_MAX],
+        uses_local_paths=item.uses_local_paths,
     )
 
 
@@ -249,3 +277,9 @@ def _failure(what: str, error: grpc.aio.AioRpcError) -> ProbeError:
     # An oversized response has the same status as a server at its concurrency limit.
     busy = error.code() in _BUSY and "larger than max" not in details
     return (ProbeBusyError if busy else ProbeError)(f"{what}: {error.code().name}: {details}")
+
+
+def connector_host(processes: Iterable[FoundProcess]) -> FoundProcess | None:
+    """Return the connector host among the processes. A sidecar uses at most one."""
+    hosts = [one for one in processes if one.connectors is not None]
+    return min(hosts, key=lambda one: one.endpoint, default=None)
