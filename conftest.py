@@ -29,6 +29,12 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Mark the slow scenarios of the connectors' conformance kit as `long`."""
+    if item.get_closest_marker("conformance_slow"):
+        item.add_marker(pytest.mark.long)
+
+
 def pytest_asyncio_loop_factories(
     item: pytest.Item,
 ) -> dict[str, Callable[[], asyncio.AbstractEventLoop]]:
