@@ -1,0 +1,68 @@
+"""Runs the conformance kit on the connectors that need no external system."""
+
+import json
+from contextlib import redirect_stdout
+
+import pytest
+
+from conveyor_connectors.sinks.stdout import StdoutSink
+from conveyor_connectors.sources.generate import GenerateSource
+from conveyor_connectors.sources.schedule import ScheduleSource
+from conveyor_connectors.testing import SinkConformance, SourceConformance, TransformConformance
+from conveyor_connectors.transforms.dedupe import Dedupe
+from conveyor_connectors.transforms.map import Map
+
+
+class TestGenerate(SourceConformance):
+    connector, promises = GenerateSource, ("stable_offsets", "bounded")
+
+    def create(self, place):
+        return {"count": 20}
+
+
+class TestSchedule(SourceConformance):
+    connector, promises = ScheduleSource, ("stable_offsets",)
+
+    def create(self, place):
+        return {"every": "10ms"}
+
+
+@pytest.mark.long
+class TestScheduleThatSkips(SourceConformance):
+    connector = ScheduleSource
+
+    def create(self, place):
+        return {"every": "10ms", "missed": "skip"}
+
+
+class TestStdout(SinkConformance):
+    connector = StdoutSink
+
+    def create(self, place):
+        output = place.resources.enter_context(place.stdout.open("a"))
+        place.resources.enter_context(redirect_stdout(output))
+        return {}
+
+    def read(self, place):
+        lines = place.stdout.read_bytes().split(b"\n")[:-1]
+        return [one.encode() if isinstance(one, str) else one for one in map(json.loads, lines)]
+
+
+class TestMap(TransformConformance):
+    connector = Map
+
+    def create(self, place):
+        return {"steps": [{"filter": "cel: value.id % 4 != 1"}, {"rename": {"name": "label"}}]}
+
+    def expected(self, rows):
+        return [{"id": row["id"], "label": row["name"]} for row in rows if row["id"] % 4 != 1]
+
+
+class TestDedupe(TransformConformance):
+    connector, promises = Dedupe, ("transactional",)
+
+    def create(self, place):
+        return {"key": "id", "within": "1d"}
+
+    def expected(self, rows):
+        return list({row["id"]: row for row in rows}.values())
