@@ -24,6 +24,9 @@ class TestLogfmt(SourceConformance):
         with place.config["path"].open("a") as log:
             log.write('msg="no closing quote\n')
 
+    def expire(self, place):
+        place.config["path"].write_text("")
+
 
 def test_a_replaced_file_stops_the_source(tmp_path):
     config = {"path": tmp_path / "app.log"}

@@ -18,6 +18,7 @@ class Spool(Connector):
     path: Annotated[str, Mark.PATH, Mark.ORIGIN]
     acknowledges_early: Flag = False
     skips_a_row: Flag = False
+    ignores_resume: Flag = False
 
     def build(self, stage):
         def files():
@@ -30,6 +31,7 @@ class Spool(Connector):
 
         @source(name=stage.service, bounded=True)
         async def spool(resume):
+            resume = None if self.ignores_resume else resume
             if resume and self.acknowledges_early:
                 acknowledge(resume)
             unread = [file for file in files() if file.name > (resume or "")]
@@ -107,6 +109,11 @@ def test_a_fault_fails_its_scenario(case, fault, scenario, tmp_path):
     run(case, scenario, tmp_path / "correct")
     with pytest.raises(AssertionError, match=r"\d+ missing: \[\(\d+, 'row"):
         run(case, scenario, tmp_path / "broken", **{fault: True})
+
+
+def test_a_source_that_never_makes_progress_fails(tmp_path):
+    with pytest.raises(AssertionError, match="starts from the beginning"):
+        run(SpoolCase, "resumes_from_every_position", tmp_path / "broken", ignoresResume=True)
 
 
 def test_a_promise_cannot_be_left_out(tmp_path):

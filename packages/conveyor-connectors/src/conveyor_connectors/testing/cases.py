@@ -66,6 +66,14 @@ class SourceCase(Case):
         """Add one item that must become a dead letter. Define it if the input can hold one."""
         raise NotImplementedError
 
+    def add_partition(self, place: Place) -> None:
+        """Add a partition that `seed` then uses, too. Define it if the input can gain one."""
+        raise NotImplementedError
+
+    def expire(self, place: Place) -> None:
+        """Delete all rows, as retention would. Define it if a position can cease to exist."""
+        raise NotImplementedError
+
     def acknowledged(self, place: Place) -> int:
         """Return how many rows the system counts as consumed. Define it if the system does."""
         raise NotImplementedError

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import logging
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from io import StringIO
 from pathlib import Path
 
@@ -26,6 +28,7 @@ from conveyor_registry.model.nested_config import flatten
 SCENARIOS = Scenarios()
 WRONG_SECRET = "incorrect-4f9c2e71"  # noqa: S105 - it opens nothing
 SIGTERM_S = 25.0
+ROUNDS = 30
 
 
 @SCENARIOS.add()
@@ -195,6 +198,27 @@ def closes_its_connections(trial: Trial) -> None:
         "the stage to close its connections; register them with stage.resources",
         trial.case.timeout,
     )
+
+
+@SCENARIOS.add("system", slow=True)
+def leaks_no_descriptors_or_threads(trial: Trial) -> None:
+    """A source is opened many times, and any other stage gets many batches."""
+    flow = flow_of(trial)
+    flow.offer(3)
+    stage, counts = trial.start(), []
+    for _ in range(ROUNDS):
+        if isinstance(flow, SourceFlow):
+            reader = trial.patiently(stage.open)
+            trial.patiently(partial(reader.read, 1))
+            reader.close()
+        else:
+            flow.offer(1)
+            flow.move(stage)
+        counts.append(len(list(Path("/dev/fd").iterdir())) + threading.active_count())
+    # Pools may fill at first, and a connection may take a moment to close.
+    growth = min(counts[-5:]) - max(counts[5:10])
+    assert growth < ROUNDS // 3, f"the number of descriptors and threads grows: {counts}"
+    flow.verify(stage, "after a long run")
 
 
 @SCENARIOS.add(slow=True)

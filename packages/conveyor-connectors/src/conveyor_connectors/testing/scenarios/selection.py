@@ -61,8 +61,7 @@ def selected(case: type[Case], scenarios: Iterable[Scenario]) -> list[Scenario]:
         "once": bool(facts & {"transactional", "idempotent"}),
         "unbounded": "bounded" not in facts,
         "opaque_positions": "stable_offsets" not in facts,
-        "unreadable": defines(case, "seed_unreadable"),
-    }
+    } | {method: defines(case, method) for method in ("seed_unreadable", "add_partition", "expire")}
     facts |= {fact for fact, holds in derived.items() if holds}
     return [one for one in scenarios if one.needs <= facts]
 

@@ -115,6 +115,17 @@ def keeps_the_order_of_a_key(trial: Trial) -> None:
     assert written and identity(written[-1]) == identity(versions[-1]), f"it holds {written}"
 
 
+@SCENARIOS.add("needs_order")
+def an_omitted_field_overwrites_nothing(trial: Trial) -> None:
+    """This concerns a destination that merges the versions of a key."""
+    stage = trial.start()
+    _write_good(trial, stage, [{"id": 1, "name": "old", "note": "kept"}])
+    _write_good(trial, stage, [{"id": 1, "name": "new"}], 1)
+    written = _written(trial, stage)
+    assert any(row.get("note") == "kept" for row in written), f"it holds {written}"
+    assert written[-1]["name"] == "new", f"it holds {written}"
+
+
 @SCENARIOS.add()
 def readers_see_no_partial_output(trial: Trial) -> None:
     """A reader that runs during the writes sees only whole rows."""

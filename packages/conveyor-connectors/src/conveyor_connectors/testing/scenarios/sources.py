@@ -51,12 +51,14 @@ def resumes_from_every_position(trial: Trial) -> None:
     _complete(flow, first, [], "in the first reading")
     first.close()
     stage.stop()
-    stage = trial.start()
+    stage, rows, has_progressed = trial.start(), first.result.rows, False
     for step in first.steps:
         if step.rows <= len(flow.expected):
             reader = stage.open(step.positions, committed=flow.start)
-            _complete(flow, reader, first.result.rows[: step.rows], f"after {step.rows} rows")
+            _complete(flow, reader, rows[: step.rows], f"after {step.rows} rows")
             reader.close()
+            has_progressed |= bool(reader.result.rows) and rows[0] not in reader.result.rows
+    assert has_progressed, "the source starts from the beginning at every position"
 
 
 @SCENARIOS.add("system", "unbounded")
@@ -203,6 +205,36 @@ def stops_at_a_position_of_an_unknown_format(trial: Trial) -> None:
         raise AssertionError("the source accepted a position that it has not written")
 
 
+@SCENARIOS.add("expire")
+def stops_at_an_expired_position(trial: Trial) -> None:
+    """Unread rows are gone, so continuing with newer ones would hide a loss."""
+    flow, stage = _offered(trial), trial.start()
+    first = stage.open()
+    rows = len(_read(flow, first, flow.expected).rows)
+    stage.stop()
+    flow.offer(rows)
+    trial.case.expire(trial.place)
+    flow.offer(rows)
+    with suppress(Stopped):
+        reader = trial.start().open(first.result.positions)
+        trial.patiently(lambda: reader.read(rows))
+        raise AssertionError("the source skipped the expired rows; raise Reject instead")
+
+
+@SCENARIOS.add("add_partition")
+def reads_a_partition_that_is_added(trial: Trial) -> None:
+    """The new partition is read from its start, and the others resume."""
+    flow, stage = _offered(trial), trial.start()
+    flow.move(stage)
+    before = set(stage.description.partitions)
+    stage.stop()
+    trial.case.add_partition(trial.place)
+    flow.offer(20)
+    stage = trial.start()
+    assert set(stage.description.partitions) > before, "the new partition is not listed"
+    flow.verify(stage, "with a new partition")
+
+
 @SCENARIOS.add("paths")
 def notices_that_its_state_is_lost(trial: Trial) -> None:
     """It stops or gets a new origin, unless its positions do not depend on the state."""
@@ -254,7 +286,7 @@ def keeps_awkward_strings(trial: Trial) -> None:
     compare(result.rows, [row for row in rows if row["id"] in ids], once=False, what="strings")
 
 
-@SCENARIOS.add("unreadable")
+@SCENARIOS.add("seed_unreadable")
 def one_bad_row_is_the_only_dead_letter(trial: Trial) -> None:
     """The thousand rows around it arrive."""
     flow = SourceFlow(trial, trial.place)
