@@ -65,6 +65,15 @@ async def test_endless_paging_is_reported(stage, serve_http, paging):
         await read(stage, url=await serve_http(stuck), records="data", paging=PAGING[paging])
 
 
+async def test_an_empty_page_that_repeats_its_token_ends_the_poll(stage, serve_http):
+    async def repeating(request):
+        rows = [] if "offset" in request.query else ROWS
+        return web.json_response({"data": rows, "meta": {"token": "last"}})
+
+    url = await serve_http(repeating)
+    assert values(await read(stage, url=url, records="data", paging=PAGING["token"])) == ROWS
+
+
 async def test_an_unsorted_cursor_advances_after_the_last_page(stage, serve_http):
     async def unsorted(request):
         pages = {"1": [{"at": 10}, {"at": 2}], "2": [{"at": 9}]}

@@ -62,6 +62,8 @@ class Poller:
                     position, is_resumed = self._restart(position), False
                     continue
                 items, page = self.parsed(response, position)
+                if not items and page == position.page:
+                    page = None  # Some APIs end with an empty page that refers to itself.
                 self._check_progress(digests, position, page, items)
                 following, is_resumed, is_done = self._after(position, items, page), False, not page
                 for event in self._events(items, position, following):
