@@ -80,6 +80,8 @@ async def _check(spec: WorkerSpec) -> None:
 def _exit_with_host() -> None:
     while os.read(0, 1):
         pass
+    with suppress(ProcessLookupError):  # The worker may not lead a process group.
+        os.killpg(os.getpid(), signal.SIGKILL)
     os.kill(os.getpid(), signal.SIGKILL)
 
 
