@@ -10,6 +10,7 @@ from conveyor_sidecar.core.account.ledger import EdgeAccount
 from conveyor_sidecar.core.account.statistics import (
     EngineStatistics,
     LaneStatistics,
+    OpenRecords,
     StageCounters,
     StageWatermark,
 )
@@ -19,6 +20,7 @@ from conveyor_sidecar.metrics import EngineCollector, serve_status_pages
 
 STATISTICS = EngineStatistics(
     records=7,
+    open={("default/p", "in"): OpenRecords(source_backlog=0), ("default/p", "work"): OpenRecords()},
     edges={("default/p", "a>b"): EdgeAccount(sent=9, confirmed=8, disagreements=1)},
     lanes=[LaneStatistics("default/p", "a>b", 0, 1, "peer", True, False, 2, 99)],
     stages={("default/p", "work"): StageCounters(called=12, dead=1)},
@@ -51,6 +53,8 @@ async def test_metrics_health_and_readiness() -> None:
     assert 'conveyor_lane_retained_bytes{consumer="1",edge="a>b"' in page
     assert 'conveyor_stage_watermark_seconds{pipeline="default/p",stage="work"} 1.5' in page
     assert page.count("conveyor_stage_watermark_seconds{") == 1
+    assert 'conveyor_source_backlog_records{pipeline="default/p",stage="in"} 0.0' in page
+    assert page.count("conveyor_source_backlog_records{") == 1
     assert b"503" in await ask(port, b"GET /readyz HTTP/1.1\r\n\r\n")
     ready[0] = True
     assert b"200 OK" in await ask(port, b"GET /readyz HTTP/1.1\r\n\r\n")

@@ -230,7 +230,7 @@ class RedriveResult:
             The originals have been removed.
         failed: Dead letters that could not be delivered. They are kept.
         unfit: Dead letters whose records were not stored or exceed the size limit. They are kept.
-        stray: Dead letters whose stage is no longer in the pipeline. They are kept.
+        stray: Dead letters whose stage is a source or is no longer in the pipeline. They are kept.
         reason: The most recent delivery failure, or an empty string.
         unreachable: The sidecars that did not respond, and may hold more dead letters.
     """

@@ -50,6 +50,7 @@ class Ledger:
 
     * Neither a committed position nor an acknowledgement to an application is ahead of the
     acknowledged records.
+    * A source is told only of committed positions, or of acknowledged ones if it hears early.
     * At the end, every record was written, dead-lettered or filtered as expected.
     * A record ID belongs to one record, so an idempotent sink drops nothing. With stable offsets a
     record has one ID, so the sink duplicates nothing.
@@ -88,6 +89,8 @@ class Ledger:
         self.watermark_us = 0
         self.renewed = False
         self._deaths = 0
+        self._ever_committed: defaultdict[str, int] = defaultdict(int)
+        self._discarded: defaultdict[str, int] = defaultdict(int)
         self._acknowledged: defaultdict[str, set[int]] = defaultdict(set)
         self._lineages: dict[tuple[str, bytes], str] = {}
         self._names: defaultdict[End, set[bytes]] = defaultdict(set)
@@ -125,6 +128,7 @@ class Ledger:
             if origin == partition and place >= index:
                 self._owed.add(end)
         self.committed[partition] = index
+        self._ever_committed[partition] = max(self._ever_committed[partition], index)
         self.finished[partition] = False
 
     def emitted(self, partition: str, end: int) -> None:
@@ -186,10 +190,19 @@ class Ledger:
         for index in range(self.committed[partition], end):
             self._check_ended(partition, index, "a position is committed ahead of the sinks")
         self.committed[partition] = max(self.committed[partition], end)
+        self._ever_committed[partition] = max(self._ever_committed[partition], end)
         if finished:
             if self.committed[partition] < self.scenario.records:
                 raise Broken(f"{partition} is committed as finished at {end}")
             self.finished[partition] = True
+
+    def discarded(self, partition: str, end: int) -> None:
+        """Check the position up to which a source is told to discard its records."""
+        if not self.scenario.hears_early and end > self._ever_committed[partition]:
+            raise Broken(f"the source is told of position {end} of {partition} before its commit")
+        for index in range(self._discarded[partition], end):
+            self._check_ended(partition, index, "the source was told too early", ever=True)
+        self._discarded[partition] = max(self._discarded[partition], end)
 
     def acknowledged(self, partition: str, indexes: list[int]) -> None:
         """Check records that an application has discarded as acknowledged."""

@@ -28,10 +28,10 @@ from conveyor_sidecar.core.table import (
     WatermarkPolicy,
     pushed_partition,
 )
-from sidecar_harness.ledger import Ledger
+from sidecar_harness.ledger import Broken, Ledger
 from sidecar_harness.records import DISORDER_MS, names_of, takes
 from sidecar_harness.scenario import Scenario
-from sidecar_harness.services import position_index, position_of
+from sidecar_harness.services import ADVANCED, position_index, position_of
 from sidecar_harness.world import World
 
 PIPELINE = "sim"
@@ -324,6 +324,12 @@ class Router:
             end = position_index(commit.position, self._scenario.stable_offsets)
             self._world.say(f"commit {name} {end} {commit.finished}")
             self._ledger.commit(name, end, commit.finished)
+            if commit.finished and self._scenario.advances:
+                stable = self._scenario.stable_offsets
+                if commit.position != position_of(end, stable) + (b"" if stable else ADVANCED) or (
+                    stable and commit.ordinal != 3 * end
+                ):
+                    raise Broken(f"{name} is committed as finished without its last position")
         return tuple(refused)
 
     def _grant(self, partition: str, index: int) -> None:

@@ -88,6 +88,16 @@ class Scenario:
         """Whether transactional services read commit marks; one world in four has older ones."""
         return self.stable_offsets and self.seed % 4 != 3
 
+    @property
+    def advances(self) -> bool:
+        """Whether the source also moves its positions without records, as in one world in five."""
+        return not self.pushed and self.seed % 5 == 1
+
+    @property
+    def hears_early(self) -> bool:
+        """Whether the source is a queue that is told of acknowledgements before their commit."""
+        return not (self.pushed or self.stable_offsets) and self.seed % 3 == 1
+
     def is_broken(self, stage: str, instance: int, now_ms: int) -> bool:
         """Whether an instance fails for every record at this time."""
         works = self.flapping_ms and now_ms // self.flapping_ms % 2

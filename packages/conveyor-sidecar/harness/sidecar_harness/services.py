@@ -30,6 +30,7 @@ from conveyor_sidecar.core.events import (
     SourceOpened,
     SourcePartitionFailed,
     SourceRevoked,
+    SourceSkipped,
 )
 from conveyor_sidecar.core.table import InstanceKey
 from sidecar_harness.ledger import Ledger
@@ -49,6 +50,9 @@ from sidecar_harness.records import (
 )
 from sidecar_harness.scenario import Scenario
 from sidecar_harness.world import World
+
+ADVANCED = b"+"
+"""Follows an opaque position that the source has reached without a record."""
 
 Report = Callable[[Event], None]
 OpenStream = Callable[[OpenSource, Report, bool], "SourceStream"]
@@ -98,10 +102,9 @@ class SourceStream:
         self._world.after(wait, self._send)
 
     def _index(self, effect: OpenPartition) -> int:
-        if effect.from_start:
-            return 0
-        position = int.from_bytes(effect.resume, "big")
-        return position // 3 if self._scenario.stable_offsets else position
+        return (
+            0 if effect.from_start else position_index(effect.resume, self._scenario.stable_offsets)
+        )
 
     def _send(self) -> None:
         self._busy = False
@@ -119,11 +122,23 @@ class SourceStream:
         end = self._batch_end(partition, first)
         if first >= self._scenario.records:
             del self._next[partition]
+            self._advance(partition, first)
             self._say(SourceFinished(self.source, self.stream, partition))
         else:
             self._emit(partition, first, end)
             self._next[partition] = end
+            for _ in range(end % 3):
+                self._advance(partition, end)
         self.wake()
+
+    def _advance(self, partition: str, index: int) -> None:
+        """Move the position up to the record of this index, if the source is of that kind."""
+        if not self._scenario.advances:
+            return
+        stable = self._scenario.stable_offsets
+        offset, position = 3 * index if stable else None, position_of(index, stable)
+        position += b"" if stable else ADVANCED
+        self._say(SourceSkipped(self.source, self.stream, partition, offset, position))
 
     def _batch_end(self, partition: str, first: int) -> int:
         size = self._world.chance.randint(1, self._scenario.batch_records)
@@ -434,5 +449,5 @@ def position_of(index: int, stable_offsets: bool) -> bytes:
 
 def position_index(position: bytes, stable_offsets: bool) -> int:
     """The index in the partition that a position stands for."""
-    value = read_u64(position[::-1])[0] if position else 0
+    value = read_u64(position[:8][::-1])[0] if position else 0
     return value // 3 if stable_offsets else value

@@ -38,7 +38,7 @@ from sidecar_harness.network import Network, is_whisper
 from sidecar_harness.records import LARGE_BYTES, names_of
 from sidecar_harness.router import INSTANCES_MAX, Router
 from sidecar_harness.scenario import CALM, LOSSY, Scenario
-from sidecar_harness.services import ServiceHost
+from sidecar_harness.services import ServiceHost, position_index
 from sidecar_harness.sidecar_rules import SidecarRules
 from sidecar_harness.world import World
 
@@ -134,6 +134,7 @@ class SimSidecar:
                     transactional=self._scenario.stable_offsets,
                     commit_marks=self._scenario.commit_marks,
                     accepts_tables=self._scenario.tables,
+                    hears_early=self._scenario.hears_early,
                 )
             )
 
@@ -292,7 +293,17 @@ class SimSidecar:
     def _close_source(self, effect: fx.CloseSource) -> None:
         self.host.close_source(effect.source, effect.stream)
 
+    def _ended_up_to(self, effect: fx.EndedUpTo) -> None:
+        self._discard(effect.partition, effect.position)
+
+    def _discard(self, partition: str, position: bytes) -> None:
+        if not self._scenario.pushed:
+            self._ledger.discarded(
+                partition, position_index(position, self._scenario.stable_offsets)
+            )
+
     def _open_partition(self, effect: fx.OpenPartition) -> None:
+        self._discard(effect.partition, effect.committed)
         stream = self.host.stream(effect.source, effect.stream)
         if stream is not None:
             stream.open_partition(effect)
@@ -430,7 +441,7 @@ _PERFORM: dict[type, Callable[[SimSidecar, Any], None]] = {
     fx.Drained: SimSidecar._drained,
     fx.PushEnded: lambda sidecar, effect: sidecar.applications.ended(effect),
     fx.PushReturned: lambda sidecar, effect: sidecar.applications.returned(effect.push),
-    fx.EndedUpTo: SimSidecar._ignore,
+    fx.EndedUpTo: SimSidecar._ended_up_to,
     fx.Note: SimSidecar._note,
     fx.PartitionCompleted: SimSidecar._ignore,
     fx.PartitionReleased: SimSidecar._ignore,

@@ -142,6 +142,15 @@ class EngineCollector(Collector):
             if found.watermark.time_us is not None:
                 watermarks.add_metric(place, found.watermark.time_us / 1e6)
         yield watermarks
+        backlogs = GaugeMetricFamily(
+            "conveyor_source_backlog_records",
+            "Records that a source has yet to read on this sidecar, if it reports them.",
+            labels=("pipeline", "stage"),
+        )
+        for place, held in statistics.open.items():
+            if held.source_backlog is not None:
+                backlogs.add_metric(place, held.source_backlog)
+        yield backlogs
         lanes = GaugeMetricFamily(
             "conveyor_lane_retained_bytes",
             "Bytes of unacknowledged frames on an outgoing lane.",

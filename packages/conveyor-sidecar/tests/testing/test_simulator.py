@@ -35,6 +35,15 @@ def test_whole_tables_and_key_buckets_occur_in_the_first_seeds() -> None:
     assert {"crash", "zombie", "router-outage", SEEK} <= kinds
 
 
+def test_sources_that_advance_or_hear_early_occur_in_the_first_seeds() -> None:
+    """The first hundred seeds have them with each kind of position, and with broken streams."""
+    worlds = [scenario(seed) for seed in range(100)]
+    advancing = {(one.stable_offsets, one.tables) for one in worlds if one.advances}
+    assert advancing == {(False, False), (True, False), (True, True)}
+    early = {kind for one in worlds if one.hears_early for kind in one.faults}
+    assert {"crash", "source-failure", "router-outage"} <= early
+
+
 def test_every_kind_of_edge_occurs_in_the_first_seeds() -> None:
     """The first seeds cover fan-out, fan-in, routes, conditions, and every order and policy."""
     worlds = [scenario(seed) for seed in range(100)]

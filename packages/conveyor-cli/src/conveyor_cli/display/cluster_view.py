@@ -83,6 +83,7 @@ def _in_full(view: ClusterView, status: wire.PipelineStatusResponse) -> Iterator
     yield from _waiting_lines(view, status)
     yield _stage_table(status, view.taken_at)
     yield from _record_lines(status)
+    yield from _source_backlog_lines(status)
     yield from _backlog_lines(status)
     yield from (Text(shown(last_stored(report))) for report in status.checkpoints)
     yield from _checkpoint_lines(status)
@@ -174,6 +175,17 @@ def _record_lines(status: wire.PipelineStatusResponse) -> list[Text]:
     return [
         *(Text(shown(silence_sentence(one)), style="yellow") for one in status.silent_sidecars),
         *(Text(shown(one.sentence), style="red" if one.blocks else "yellow") for one in findings),
+    ]
+
+
+def _source_backlog_lines(status: wire.PipelineStatusResponse) -> list[Text]:
+    """Report how much each source has yet to read, if it says so."""
+    backlogs = {
+        one.stage: one.total.backlog for one in status.stages if one.total.HasField("backlog")
+    }
+    return [
+        Text(shown(f"{stage} has a backlog of {counted(count(records), 'record')}"))
+        for stage, records in backlogs.items()
     ]
 
 

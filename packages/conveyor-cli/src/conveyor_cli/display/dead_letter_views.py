@@ -99,7 +99,7 @@ def _left(total: wire.RedriveProgress) -> list[str]:
             "are kept; push corrected records, or fix the source and seek"
         )
     if total.stray:
-        words.append(f"{total.stray} need --to: their stage is no longer in the pipeline")
+        words.append(f"{total.stray} need --to: their stage is a source or no longer exists")
     return words
 
 

@@ -436,7 +436,7 @@ class RedriveProgress(_message.Message):
     """The reason for the most recent failure."""
     done: _builtins.bool
     stray: _builtins.int
-    """Not sent, because the stage is no longer in the pipeline."""
+    """Not sent, because the stage is a source or is no longer in the pipeline."""
     def __init__(
         self,
         *,

@@ -243,6 +243,7 @@ def _stage_data(stage: wire.StageStatus) -> Data:
         "open_records": total.open_records,
         "open_bytes": total.open_bytes,
         "uncommitted": total.uncommitted,
+        "backlog": total.backlog if total.HasField("backlog") else None,
         "credit_wait_ms": total.credit_wait_ms,
         "oldest_open_ms": total.oldest_open_ms,
         "stalled_ms": total.stalled_ms,

@@ -191,6 +191,7 @@ class CountersBook:
                     setattr(ended, name, 0)
                 ended.ClearField("released")
                 ended.ClearField("watermark")
+                ended.ClearField("backlog")
         for key, counters in named.items():
             if key not in report.stages:
                 if self._held >= REPORTS_MAX:
@@ -300,6 +301,8 @@ class CountersBook:
             troubled += counters.stalled_ms > counters.oldest_call_ms
             if counters.last_error and troubled > trouble:
                 total.last_error, trouble = counters.last_error, troubled
+            if counters.HasField("backlog"):
+                total.backlog = min(total.backlog + counters.backlog, 2**63)
             if counters.HasField("watermark"):
                 said.append(counters.watermark)
         if said:

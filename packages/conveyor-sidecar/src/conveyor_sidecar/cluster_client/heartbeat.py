@@ -66,6 +66,8 @@ def heartbeat_request(
                     reported.oldest_call_ms = max(0, statistics.now_ms - held.call_since_ms)
                 if held.stalled_since_ms is not None:
                     reported.stalled_ms = max(0, statistics.now_ms - held.stalled_since_ms)
+                if held.source_backlog is not None:
+                    reported.backlog = held.source_backlog
                 if held.cut_since_ms is not None:
                     reported.cut_wait_ms = max(0, statistics.now_ms - held.cut_since_ms)
             watermark = statistics.watermarks.get((pipeline, stage))

@@ -134,7 +134,10 @@ class CloseSource:
 
 @dataclass(slots=True)
 class OpenPartition:
-    """Tell the source to read a partition from `resume`, or from its beginning."""
+    """Tell the source to read a partition from `resume`, or from its beginning.
+
+    `committed` repeats the latest `EndedUpTo`, which the source may have missed.
+    """
 
     source: InstanceKey
     stream: int
@@ -143,6 +146,7 @@ class OpenPartition:
     resume: bytes
     from_start: bool
     cut_plan: CutPlan = NO_CUTS
+    committed: bytes = b""
 
 
 @dataclass(slots=True)
@@ -166,7 +170,10 @@ class GrantSourceCredit:
 
 @dataclass(slots=True)
 class EndedUpTo:
-    """Tell the source that a position is committed, so that it may discard older data."""
+    """Tell the source that a position is committed, so that it may discard older data.
+
+    For a source that hears early, the position is acknowledged but may not be committed yet.
+    """
 
     source: InstanceKey
     stream: int

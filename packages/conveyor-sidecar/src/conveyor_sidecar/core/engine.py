@@ -415,6 +415,10 @@ class Engine:
         if (reader := self._readers.get(event.source)) is not None:
             reader.skipped(event)
 
+    def _source_backlog(self, event: events.SourceBacklog) -> None:
+        if (reader := self._readers.get(event.source)) is not None:
+            reader.note_backlog(event)
+
     def _source_read_out(self, event: events.SourceFinished | events.SourceRevoked) -> None:
         if (reader := self._readers.get(event.source)) is not None:
             over = reader.finished if type(event) is events.SourceFinished else reader.revoked
@@ -501,6 +505,7 @@ _HANDLERS: dict[type[Event], _Handler] = {
     events.SourceOpened: Engine._source_opened,
     events.SourceBatchRead: Engine._source_batch,
     events.SourceSkipped: Engine._source_skipped,
+    events.SourceBacklog: Engine._source_backlog,
     events.SourceFinished: Engine._source_read_out,
     events.SourceRevoked: Engine._source_read_out,
     events.SourcePartitionFailed: Engine._source_failed,

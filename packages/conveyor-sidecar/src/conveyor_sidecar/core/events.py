@@ -110,6 +110,7 @@ class Oversize:
         reason: Why it cannot be serialized, or an empty string if it is only too large.
         detail: Its truncated value, to help an operator find it.
         ordinal: Its number in its partition, once the batch has been numbered.
+        record: The serialized record for its dead letter, if the source could not parse its input.
     """
 
     before: int
@@ -118,6 +119,7 @@ class Oversize:
     reason: str = ""
     detail: str = ""
     ordinal: int = 0
+    record: bytes = b""
 
 
 @dataclass(slots=True)
@@ -170,6 +172,7 @@ class ServiceUp:
         accepts_tables: Whether it accepts tables.
         takes_ticks: Whether it is called with ticks while no records arrive.
         advances_when_idle: Whether its watermark follows the silence of its sources.
+        hears_early: For a source, whether it is told of acknowledgements before their commit.
         concurrency_max: The maximum number of concurrent calls.
         batch_records_max: The maximum records per call, or 0 for no limit of its own.
         batch_bytes_max: The maximum bytes per call, or 0 for no limit of its own.
@@ -185,6 +188,7 @@ class ServiceUp:
     accepts_tables: bool = False
     takes_ticks: bool = False
     advances_when_idle: bool = False
+    hears_early: bool = False
 
 
 @dataclass(slots=True)
@@ -282,17 +286,28 @@ class SourceBatchRead:
 
 @dataclass(slots=True)
 class SourceSkipped:
-    """A partition with stable offsets has no further record below `next_offset`.
+    """A partition's position has advanced without a record.
 
     Attributes:
-        position: The position that resumes reading at that offset.
+        next_offset: The offset below which there is no further record; None without stable offsets.
+        position: The position that resumes reading there.
     """
 
     source: InstanceKey
     stream: int
     partition: str
-    next_offset: int
+    next_offset: int | None
     position: bytes
+
+
+@dataclass(slots=True)
+class SourceBacklog:
+    """The source has this many records left to read in a partition."""
+
+    source: InstanceKey
+    stream: int
+    partition: str
+    records: int
 
 
 @dataclass(slots=True)
@@ -473,6 +488,7 @@ Event = (
     | SourceOpened
     | SourceBatchRead
     | SourceSkipped
+    | SourceBacklog
     | SourceFinished
     | SourceRevoked
     | SourcePartitionFailed

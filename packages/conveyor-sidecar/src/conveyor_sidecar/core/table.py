@@ -132,6 +132,7 @@ class Stage:
             far it has emitted.
         identity: Its name in record IDs, which a rename does not change; empty for `name`.
         table_output: What its service emits for a table.
+        seeks: Increases with each seek of this source or an upstream source.
     """
 
     name: str
@@ -147,6 +148,7 @@ class Stage:
     has_windows: bool = False
     identity: str = ""
     table_output: TableOutput = TableOutput.ROWS
+    seeks: int = 0
 
 
 class Order(Enum):

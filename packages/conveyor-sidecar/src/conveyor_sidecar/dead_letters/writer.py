@@ -135,6 +135,7 @@ def letters_of(
         if frame.origins:
             origin = frame.origins[indexes[place] if known else 0]
         tombstone = effect.tombstone
+        record = tombstone.record if tombstone else bytes(records[place])
         letters.append(
             DeadLetter(
                 pipeline=effect.instance.pipeline,
@@ -151,11 +152,11 @@ def letters_of(
                 ordinal=offsets[place] if known else tombstone.ordinal if tombstone else 0,
                 path=paths[place] if known else 0,
                 lineage=lineage[place * LINEAGE_BYTES : (place + 1) * LINEAGE_BYTES].hex(),
-                size=tombstone.size if tombstone else len(records[place]) if known else 0,
+                size=tombstone.size if tombstone and not record else len(record),
                 sha256=tombstone.sha256.hex() if tombstone else "",
                 service=effect.service_id,
                 traceparent=frame.traceparent,
-                record=bytes(records[place]) if known and not tombstone else b"",
+                record=record,
                 incarnation=incarnation if origin and not origin.replay_id else None,
                 rows=frame.rows_at([place]) if known else 1,
                 row=failure.row if failure else None,

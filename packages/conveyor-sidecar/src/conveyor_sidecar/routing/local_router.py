@@ -139,6 +139,7 @@ class LocalRouter:
             assignment_term=effect.term,
             from_start=effect.from_start,
             cut_plan=plan_message(*effect.cut_plan),
+            committed=effect.committed,
         )
         self._send(effect.source, effect.stream, source_pb2.ReadRequest(open=opening))
 

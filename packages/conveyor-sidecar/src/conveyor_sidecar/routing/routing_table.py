@@ -59,6 +59,7 @@ class LocalService:
     push: bool = False
     transactional: bool = False
     static: StaticEndpoint | None = None
+    hears_early: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +85,8 @@ class StageFacts:
     renamed: Mapping[str, str] = field(default_factory=dict)
     """Maps previous stage IDs to current ones, for routes in outputs stored before a rename."""
     table_output: routes.TableOutput = routes.TableOutput.ROWS
+    origin: str = ""
+    """For a source, the input to which its positions belong, or an empty string if unknown."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -219,6 +222,7 @@ def _part(
             quarantine=_quarantine(entry, stage.id),
             identity=_identity(entry, stage.id),
             table_output=table_output(pipeline, stage.id, entry.table_stages),
+            seeks=seeks[stage.id],
         )
         facts[entry.pipeline, stage.id] = StageFacts(
             kind=stage.kind,
@@ -234,6 +238,7 @@ def _part(
             identity=built.identity,
             renamed=renamed,
             table_output=built.table_output,
+            origin=entry.origins.get(stage.id, ""),
         )
     letters = pipeline.spec.dead_letters
     return Part(
@@ -455,4 +460,5 @@ def _service(
         push=said.push,
         transactional=said.transactional,
         static=static,
+        hears_early=said.hears_early,
     )

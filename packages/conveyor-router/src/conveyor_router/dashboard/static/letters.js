@@ -180,7 +180,7 @@ function outcome(done) {
   const left = [
     done.failed && `${count(done.failed)} could not be delivered`,
     done.unfit && `${count(done.unfit)} skipped (record not stored or too large)`,
-    done.stray && `${count(done.stray)} skipped (stage no longer exists)`,
+    done.stray && `${count(done.stray)} skipped (stage is a source or no longer exists)`,
   ].filter(Boolean);
   const why = done.reason ? `: ${done.reason}` : "";
   return `${count(done.ended)} of ${letters(done.sent)} acknowledged${left.length ? `; ${left.join("; ")}${why}` : ""}.${missed(done.away)}`;

@@ -159,6 +159,7 @@ function Stage({ seen, pipeline, id, name, view = "", may, path }) {
     ["Rate", rate(stage.records_per_second)],
     [source ? "Read" : "In", lowerBound(stage.records_in, stage.known)],
     [stage.kind === "Sink" ? "Written" : "Out", lowerBound(stage.records_out, stage.known)],
+    ["Backlog", stage.backlog != null && lowerBound(stage.backlog, stage.known)],
     ["In flight", inFlight(stage)],
     ["Stuck for", stage.stuck && duration(stage.stalled_ms / 1000)],
     ["Latency", stage.to_the_end_s != null && span(stage.to_the_end_s)],

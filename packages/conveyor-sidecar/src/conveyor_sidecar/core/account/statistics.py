@@ -97,6 +97,7 @@ class OpenRecords:
         unread: The number of source partitions that the service currently cannot read.
         problem: Why one of those partitions cannot be read.
         cut_since_ms: When the oldest table that waits for the commit of its cut was read.
+        source_backlog: The records that a source has yet to read, or None if it reports none.
     """
 
     records: int = 0
@@ -114,6 +115,7 @@ class OpenRecords:
     problem: str = ""
     stalled_since_ms: int | None = None
     cut_since_ms: int | None = None
+    source_backlog: int | None = None
 
     def add(self, other: OpenRecords) -> None:
         """Add another instance's values to these."""
@@ -132,6 +134,8 @@ class OpenRecords:
         self.released += other.released
         self.unread += other.unread
         self.problem = self.problem or other.problem
+        if other.source_backlog is not None:
+            self.source_backlog = (self.source_backlog or 0) + other.source_backlog
 
 
 @dataclass(slots=True)

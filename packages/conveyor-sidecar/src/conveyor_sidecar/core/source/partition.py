@@ -162,6 +162,7 @@ class Partition:
         next_ordinal: The first ordinal after the last batch read.
         low_ordinal: The low mark: the first ordinal that may be unacknowledged.
         low_position: The position at the low mark.
+        committed_position: The latest position that the routers are known to have; may be empty.
         read_out: Whether the source has reported the partition's end.
         held: The number of records above the low mark.
         dropped: Whether it has another owner, which makes this state irrelevant.
@@ -182,6 +183,7 @@ class Partition:
         left_off: ResumePoint | None = None,
         awaits_marks: bool = False,
     ) -> None:
+        self.committed_position = b"" if assigned.from_start else assigned.resume
         replays_from = assigned.next_ordinal
         resumes = left_off is not None and left_off.term == assigned.term
         if left_off is not None and resumes:
@@ -302,6 +304,23 @@ class Partition:
         self.failures = 0
         return reading
 
+    def advance(self, next_offset: int | None, position: bytes, now_ms: int) -> None:
+        """Track a position without records as an empty batch, which queues behind earlier ones.
+
+        Without stable offsets it takes an ordinal, because only a higher ordinal is committed.
+        Such positions need no credit, so consecutive ones that wait share one entry.
+        """
+        last = self._readings[-1] if self._readings else None
+        if last is not None and not last.records:
+            if next_offset is not None:
+                last.end_ordinal = self.next_ordinal = next_offset
+            last.end_position = self.position = position
+            return
+        end = self.next_ordinal + 1 if next_offset is None else next_offset
+        reading = self.read(0, 0, end, position)
+        reading.since_ms = now_ms
+        reading.release()
+
     def read_to_end(self) -> None:
         """Note that the source has reported the partition's end."""
         self.state = PartitionState.FINISHED
@@ -325,7 +344,8 @@ class Partition:
             self._marks.acknowledged(self.low_ordinal, passed.end_ordinal, passed)
             self.low_ordinal = passed.end_ordinal
             self.low_position = passed.end_position
-            self.clock.ended(passed.event_time_us)
+            if passed.records:  # A partition that only advances its position is still idle.
+                self.clock.ended(passed.event_time_us)
             self.held -= passed.records
             self.held_bytes -= passed.size
         if not self.dropped:
@@ -353,6 +373,7 @@ class Partition:
 
     def committed(self, commit: PositionCommit) -> None:
         """Note that the routers have accepted a commit."""
+        self.committed_position = commit.position
         self._marks.committed = max(self._marks.committed, commit.ordinal)
         if commit.ordinal > self.committed_ordinal:
             self._custody.uncommitted -= commit.ordinal - self.committed_ordinal

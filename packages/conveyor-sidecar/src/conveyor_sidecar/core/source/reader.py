@@ -5,6 +5,9 @@ committed positions. A stream that breaks or violates the contract is reopened a
 each partition resumes after the last batch that arrived. Records lost with the stream were never
 counted, so they are simply read again.
 
+A source learns of a commit from `EndedUpTo`, and again whenever the partition is opened. A source
+that hears early learns of the low mark instead, so that it depends on no router.
+
 A tombstone for an oversize record takes an ordinal like any other record, and becomes a dead
 letter. Tables wait until their cuts are durable (`held_tables`).
 
@@ -37,6 +40,7 @@ from conveyor_sidecar.core.event_time.source_watermark import SourceWatermark
 from conveyor_sidecar.core.events import (
     FailureKind,
     ServiceUp,
+    SourceBacklog,
     SourceBatchRead,
     SourcePartitionFailed,
     SourceSkipped,
@@ -109,6 +113,7 @@ class Reader:
         self._wanted: dict[Partition, None] = {}  # Closed and waiting to be opened.
         self._failed: dict[Partition, None] = {}
         self._released: dict[Partition, None] = {}
+        self._backlogs: dict[str, int] = {}
         self._opening: Timer | None = None
         self._marking: Timer | None = None
         self._stream: int | None = None
@@ -157,6 +162,8 @@ class Reader:
             failed = next(iter(self._failed))
             found.unread = len(self._failed)
             found.problem = f"partition {failed.key.partition}: {failed.problem}"
+        if self._backlogs:
+            found.source_backlog = sum(self._backlogs.values())
         found.refused = self._letters.refused(self.key)
         found.deserted = int(self.service is None and bool(self.partitions))
         if self._reopen is not None:
@@ -172,7 +179,7 @@ class Reader:
         """Apply a newer table to the same assignment."""
         before, self.stage = self.stage, pipeline.stages[instance.stage]
         self.service_id = instance.service_id
-        if (self.stage.config, self.stage.table_output) != (before.config, before.table_output):
+        if _call_values(self.stage) != _call_values(before):
             # The next stream carries the new values and resumes where this one stopped.
             self._close_stream()
         self.out_edges.update(pipeline)
@@ -215,6 +222,7 @@ class Reader:
         if self.partitions.get(partition.key.partition) is not partition:
             return
         del self.partitions[partition.key.partition]
+        self._backlogs.pop(partition.key.partition, None)
         if partition.pushed:
             self._send_mark(partition, stops=True)
         self._revoke(partition)
@@ -261,7 +269,10 @@ class Reader:
             return False
         without_credit = self._credit.used_up
         count = len(event.lengths) // 4
-        self._credit.receive(count + len(event.oversize), len(event.body))
+        size = len(event.body)
+        if event.oversize:
+            size += sum([len(one.record) for one in event.oversize])
+        self._credit.receive(count + len(event.oversize), size)
         self._context.touch(self)
         partition = self.partitions.get(event.partition)
         if partition is None or event.partition in self._revoking:
@@ -270,7 +281,7 @@ class Reader:
             how = "without credit" if without_credit else "without being asked"
             self.failed(event.stream, f"it sent records of partition {event.partition!r} {how}", 0)
             return False
-        return self._take(partition, event, count)
+        return self._take(partition, event, count, size)
 
     def only_record(self, event: SourceBatchRead) -> Frame | None:
         """Predict the frame that `batch` makes of a single record; None if uncertain."""
@@ -290,22 +301,29 @@ class Reader:
         )
 
     def skipped(self, event: SourceSkipped) -> None:
-        """Track a gap as a batch without records, so that it commits after earlier batches.
+        """Advance a position without records. It is committed after earlier batches.
 
         An empty gap only changes the position at which this sidecar reopens the partition, because
         the routers ignore a commit that does not advance.
         """
         partition = self._current(event.stream, event.partition)
-        if partition is not None and event.next_offset >= partition.next_ordinal:
-            reading = partition.read(0, 0, event.next_offset, event.position)
-            reading.since_ms = self._context.now_ms
-            reading.release()
+        if partition is None or (event.next_offset is None) == partition.stable_offsets:
+            return
+        if event.next_offset is None or event.next_offset >= partition.next_ordinal:
+            partition.advance(event.next_offset, event.position, self._context.now_ms)
+
+    def note_backlog(self, event: SourceBacklog) -> None:
+        """Keep a partition's latest backlog for the statistics."""
+        if self._current(event.stream, event.partition) is not None:
+            self._backlogs[event.partition] = event.records
 
     def finished(self, stream: int, name: str) -> None:
         """Note that a bounded partition has no more records."""
         partition = self._current(stream, name)
         if partition is not None:
             partition.read_to_end()
+            if name in self._backlogs:
+                self._backlogs[name] = 0
             self._commits.add(partition)
             self._look_at(partition)
 
@@ -382,10 +400,8 @@ class Reader:
     def committed(self, partition: Partition, commit: PositionCommit) -> None:
         """Tell the source and the downstream services that a position is committed."""
         self._tables.release(partition)
-        if self._stream is not None and commit.position:
-            self._context.emit(
-                EndedUpTo(self.key, self._stream, partition.key.partition, commit.position)
-            )
+        if not self._hears_early:
+            self._tell_ended(partition, commit.position)
         self._send_mark(partition)
         if commit.finished:
             self._context.emit(PartitionCompleted(partition.key))
@@ -393,7 +409,17 @@ class Reader:
             self._changed[partition] = None
         self._context.touch(self)
 
-    def _take(self, partition: Partition, event: SourceBatchRead, count: int) -> bool:
+    @property
+    def _hears_early(self) -> bool:
+        """A replay with stable offsets needs the records up to the commit, so it never applies."""
+        service = self.service
+        return service is not None and service.hears_early and not self.stage.stable_offsets
+
+    def _tell_ended(self, partition: Partition, position: bytes) -> None:
+        if self._stream is not None and position:
+            self._context.emit(EndedUpTo(self.key, self._stream, partition.key.partition, position))
+
+    def _take(self, partition: Partition, event: SourceBatchRead, count: int, size: int) -> bool:
         """Validate, number and send a batch. Return False if it is invalid."""
         try:
             batch = number_batch(
@@ -407,7 +433,7 @@ class Reader:
             return False
         self._failures = 0
         total = count + len(event.oversize)
-        reading = partition.read(total, len(event.body), batch.end, event.position)
+        reading = partition.read(total, size, batch.end, event.position)
         reading.since_ms, reading.push = self._context.now_ms, event.push
         reading.event_time_us = event.event_time_us
         self._context.budget.records += total
@@ -448,6 +474,8 @@ class Reader:
             self._context.end_push(reading.push, _dead_places(reading), reading.outcome_unknown)
         if self._credit is not None:
             self._credit.drain.add(reading.records, reading.size, self._context.now_ms)
+        if self._hears_early and (passed or partition.empty):
+            self._tell_ended(partition, partition.low_position)
         if partition.due or partition.is_committed_to_end:
             self.out_edges.raise_stable(partition.origin, partition.low_ordinal)
             self._commits.add(partition)
@@ -559,6 +587,7 @@ class Reader:
                 partition.position,
                 partition.from_start,
                 NO_CUTS if cuts is None else cuts.binding(partition.next_ordinal),
+                partition.low_position if self._hears_early else partition.committed_position,
             )
         )
 
@@ -596,6 +625,11 @@ class Reader:
     def _reopen_now(self) -> None:
         self._reopen = None
         self._context.touch(self)
+
+
+def _call_values(stage: Stage) -> tuple[object, ...]:
+    """Return the values that a source receives only when its stream is opened."""
+    return stage.config, stage.table_output, stage.seeks
 
 
 def _dead_places(reading: Reading) -> tuple[int, ...]:

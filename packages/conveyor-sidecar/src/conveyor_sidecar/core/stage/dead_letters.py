@@ -100,7 +100,7 @@ class PendingDeadLetters:
             owner.keeps_ids(tracked.frame) or any(one.row is not None for one in failures),
         )
         self._letters[letter.letter_id] = (letter, tracked, owner.key)
-        self._context.budget.bytes += len(tracked.frame.body)
+        self._context.budget.bytes += _size(letter)
         self._context.emit(letter)
 
     def add_rows(
@@ -135,7 +135,7 @@ class PendingDeadLetters:
         letter, tracked, _ = found
         records = tracked.frame.rows if letter.tombstone is None else 1
         self._context.counters(letter.instance).dead += records
-        self._context.budget.bytes -= len(tracked.frame.body)
+        self._context.budget.bytes -= _size(letter)
         tracked.report(index_of(tracked.frame).source_records())
         if letter.tombstone is not None:
             tracked.report({(tracked.frame.origins[0], letter.tombstone.ordinal)})
@@ -186,11 +186,11 @@ class PendingDeadLetters:
     def forget(self, instance: InstanceKey) -> None:
         """Drop a closed instance's dead letters; upstream redelivers their records."""
         self._said_ms.pop(instance, None)
-        for letter_id, (_, tracked, owner) in list(self._letters.items()):
+        for letter_id, (letter, _, owner) in list(self._letters.items()):
             if owner == instance:
                 del self._letters[letter_id]
                 self._refused.discard(letter_id)
-                self._context.budget.bytes -= len(tracked.frame.body)
+                self._context.budget.bytes -= _size(letter)
 
     def _say(self, stage: InstanceKey, reason: str) -> None:
         now_ms = self._context.now_ms
@@ -209,3 +209,7 @@ class PendingDeadLetters:
         found = self._letters.get(letter_id)
         if found is not None:
             self._context.emit(found[0])
+
+
+def _size(letter: StoreDeadLetter) -> int:
+    return len(letter.frame.body) + (len(letter.tombstone.record) if letter.tombstone else 0)

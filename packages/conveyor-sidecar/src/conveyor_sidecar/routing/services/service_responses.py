@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from google.protobuf.message import DecodeError
 
-from conveyor_sdk.carrier import OFFSET_MAX, SourceRecords, TransformAnswer
+from conveyor_sdk.carrier import OFFSET_MAX, RECORD_BYTES_MAX, SourceRecords, TransformAnswer
 from conveyor_sdk.carrier.frame import write_u64
 from conveyor_sdk.wire import record_pb2, sink_pb2, tables_pb2
 from conveyor_sidecar.core.events import BadRow, Failure, FailureKind, Oversize
@@ -144,13 +144,18 @@ def source_position(batch: SourceRecords, *, stable: bool) -> bytes:
         raise ProtocolError(f"the batch has {count} records but {len(batch.positions)} positions")
     sizes = {*map(len, batch.positions), *[len(item.position) for item in oversize]}
     for size in sizes:
-        if not 0 < size <= _POSITION_BYTES_MAX:
-            raise ProtocolError(
-                f"a position has {size} bytes; it must have between 1 and {_POSITION_BYTES_MAX}"
-            )
+        check_position_size(size)
     if oversize and oversize[-1].before == count:
         return oversize[-1].position
     return batch.positions[-1]
+
+
+def check_position_size(size: int) -> None:
+    """Raise `ProtocolError` unless an opaque position may have this many bytes."""
+    if not 0 < size <= _POSITION_BYTES_MAX:
+        raise ProtocolError(
+            f"a position has {size} bytes; it must have between 1 and {_POSITION_BYTES_MAX}"
+        )
 
 
 def _next_offset(offsets: Sequence[int], oversize: Sequence[WireOversize], count: int) -> bytes:
@@ -168,6 +173,25 @@ def offsets_column(batch: SourceRecords) -> bytes:
     return write_u64(batch.offsets) if batch.offsets else b""
 
 
+def _kept_record(item: WireOversize) -> bytes:
+    """Validate the record that a tombstone's dead letter keeps, if it has one."""
+    record = item.record
+    if not record:
+        return b""
+    if not item.reason or len(record) > RECORD_BYTES_MAX:
+        raise ProtocolError(
+            f"a tombstone with a record needs a reason, and the record may have {RECORD_BYTES_MAX} "
+            f"bytes; this one has {len(record)}"
+        )
+    try:
+        is_table = record_pb2.Record.FromString(record).HasField("table")
+    except DecodeError as error:
+        raise ProtocolError("a tombstone's record cannot be parsed as a Record") from error
+    if is_table:
+        raise ProtocolError("a tombstone's record must not be a table")
+    return record
+
+
 def tombstones(batch: SourceRecords, stable: bool) -> tuple[tuple[Oversize, ...], tuple[int, ...]]:
     """Return the records that the source could not send, and their offsets if stable."""
     if not batch.oversize:
@@ -179,6 +203,7 @@ def tombstones(batch: SourceRecords, stable: bool) -> tuple[tuple[Oversize, ...]
             sha256=item.sha256[:32],
             reason=item.reason[:_REASON_CHARACTERS_MAX],
             detail=item.detail[:_DETAIL_CHARACTERS_MAX],
+            record=_kept_record(item),
         )
         for item in batch.oversize
     )

@@ -268,6 +268,7 @@ class ServiceWatch:
                 accepts_tables=described.accepts_tables,
                 takes_ticks=described.takes_ticks,
                 advances_when_idle=described.takes_ticks and described.advances_when_idle,
+                hears_early=service.hears_early,
             )
         )
 

@@ -33,12 +33,13 @@ from conveyor_sdk.carrier.exchange import READ_METHOD, SHORT_BYTES, source_answe
 from conveyor_sdk.carrier.requests import plain_batch
 from conveyor_sdk.positions.log_offsets import IDENTITY_BYTES_MAX, LOG_MARKER
 from conveyor_sdk.positions.position import log_identity
-from conveyor_sdk.wire import record_pb2, source_pb2
+from conveyor_sdk.wire import info_pb2, record_pb2, source_pb2
 from conveyor_sdk.wire.carrier_pb2 import Exchange
 from conveyor_sidecar.core.effects import OpenSource
 from conveyor_sidecar.core.events import (
     Event,
     FailureKind,
+    SourceBacklog,
     SourceBatchRead,
     SourceFailed,
     SourceFinished,
@@ -51,7 +52,7 @@ from conveyor_sidecar.core.table import InstanceKey
 from conveyor_sidecar.cpu_demand import CpuDemand
 from conveyor_sidecar.errors import ProtocolError
 from conveyor_sidecar.routing.client_pool import ClientPool, NotPinnedError
-from conveyor_sidecar.routing.routing_table import LocalService, RoutingTable
+from conveyor_sidecar.routing.routing_table import LocalService, RoutingTable, StageFacts
 from conveyor_sidecar.routing.services.call_failures import Status
 from conveyor_sidecar.routing.services.event_times import event_time_us, now_us
 from conveyor_sidecar.routing.services.gathered_batches import CheckedBatch, GatheredBatches
@@ -62,9 +63,10 @@ from conveyor_sidecar.routing.services.secrets import (
     without_secrets,
 )
 from conveyor_sidecar.routing.services.service_connection import ServiceConnection, status_error
-from conveyor_sidecar.routing.services.service_connections import ServiceConnections
+from conveyor_sidecar.routing.services.service_connections import ServiceConnections, describe
 from conveyor_sidecar.routing.services.service_responses import (
     FAILURE_KINDS,
+    check_position_size,
     offsets_column,
     source_position,
     tombstones,
@@ -80,6 +82,13 @@ _QUEUE_MAX = 65_536
 """Exceeds the number of a source's partitions, which may all be opened at once."""
 _CONNECT_TIMEOUT_S = 5.0
 _RETRY_AFTER_MS_MAX = 3_600_000
+_BACKLOG_MAX = 2**44
+"""Keeps the sum over all partitions within 64 bits."""
+_UNDERSTOOD = (
+    source_pb2.SOURCE_FEATURE_PROGRESS_POSITION,
+    source_pb2.SOURCE_FEATURE_BACKLOG,
+    source_pb2.SOURCE_FEATURE_OVERSIZE_RECORD,
+)
 
 Post = Callable[[Event], None]
 Withdraw = Callable[[str, str], None]
@@ -174,6 +183,8 @@ class SourceStreams:
 
 def _separate_log_identity(request: source_pb2.ReadRequest) -> None:
     """Reduce a position to its offset, which is all that older sources accept."""
+    if request.open.committed.startswith(LOG_MARKER, 8):
+        request.open.committed = request.open.committed[:8]
     if request.open.resume.startswith(LOG_MARKER, 8):
         request.open.log_identity = log_identity(request.open.resume)
         request.open.resume = request.open.resume[:8]
@@ -193,7 +204,7 @@ class _Stream:
         self._wake = asyncio.Event()
         self._opened = False
         self._answered = False
-        facts = owner._table.routes.stages.get((effect.source.pipeline, effect.source.stage))
+        facts = self._facts()
         self._stable = facts is not None and facts.stable_offsets
         self._gathered = GatheredBatches(self._deliver)
         self._logs: dict[str, bytes] = {}
@@ -211,6 +222,8 @@ class _Stream:
             if self.task is not None:
                 self._owner._cancel(self.task)
             return
+        if request.HasField("open") and (ended := self._ended.pop(request.open.partition, None)):
+            self._queue.append(ended)  # After a seek it must not follow the new position.
         last = self._queue[-1] if self._queue else None
         if request.HasField("credit") and last is not None and last.HasField("credit"):
             self._queue.pop()  # Credit is cumulative, so the newer grant replaces it.
@@ -224,7 +237,8 @@ class _Stream:
             owner._over(effect, f"service {effect.service_id} does not run at this sidecar")
             return
         try:
-            reason = await self._carry(service, self._header(service))
+            header = self._header(service)
+            reason = await self._other_origin(service) or await self._carry(service, header)
         except grpc.aio.AioRpcError as error:
             status = Status.of(error)
             reason = str(status)
@@ -254,6 +268,31 @@ class _Stream:
         self._gathered.flush()
         owner._over(effect, reason)
 
+    def _facts(self) -> StageFacts | None:
+        source = self.effect.source
+        return self._owner._table.routes.stages.get((source.pipeline, source.stage))
+
+    async def _other_origin(self, service: LocalService) -> str:
+        """Return why the stored positions do not apply to the connected process, if they do not.
+
+        The routing table cannot tell, because it may still describe an earlier process.
+        """
+        facts = self._facts()
+        if facts is None or not facts.origin or service.static is not None:
+            return ""
+        try:
+            described = await describe(self._owner._pool.channel(service.endpoint))
+        except grpc.aio.AioRpcError as error:
+            return f"cannot check which input the source reads: {Status.of(error)}"
+        for one in described.services if described else ():
+            is_own = one.name == service.name and one.kind == info_pb2.KIND_SOURCE
+            if is_own and one.origin not in {"", facts.origin}:
+                return (
+                    f"the source now reads {one.origin[:256]!r}, but its positions belong to "
+                    f"{facts.origin!r}; restore its configuration, or run `conveyor seek`"
+                )
+        return ""
+
     async def _lacks_read(self, service: LocalService, status: Status) -> bool:
         """Return whether the stream failed because the service lacks `Source.Read`."""
         try:
@@ -264,7 +303,7 @@ class _Stream:
             return False  # The service is gone; the next stream will tell.
 
     def _header(self, service: LocalService) -> record_pb2.Call:
-        effect = self.effect
+        effect, facts = self.effect, self._facts()
         routes = self._owner._table.routes
         stage, manifest_stage = routes.call_names(effect.source.pipeline, effect.source.stage)
         return record_pb2.Call(
@@ -277,6 +316,8 @@ class _Stream:
             config=service_config(effect.config),
             sidecar=self._owner._sidecar_id,
             table_output=TABLE_OUTPUTS[effect.table_output],
+            incarnation=facts.incarnation if facts else 0,
+            seeks=facts.seeks if facts else 0,
         )
 
     async def _carry(self, service: LocalService, header: record_pb2.Call) -> str:
@@ -354,6 +395,7 @@ class _Stream:
                     _, request = self._ended.popitem(last=False)
                 if header is not None:
                     request.call.CopyFrom(header)
+                    request.understands.extend(_UNDERSTOOD)
                     header = None
                 await write(request.SerializeToString())
             if not self._opened:
@@ -394,6 +436,10 @@ class _Stream:
         if answer.batch is not None:
             self._batch(answer.batch)
             return
+        if (backlog := answer.backlog) is not None:
+            records = min(backlog.records, _BACKLOG_MAX)
+            post(SourceBacklog(effect.source, effect.stream, backlog.partition, records))
+            return
         self._gathered.flush()
         if last := answer.finished or answer.revoked or answer.failure:
             self._logs.pop(last.partition, None)
@@ -409,7 +455,14 @@ class _Stream:
     def _progress(self, progress: source_pb2.LogProgress) -> None:
         effect, identity, offset = self.effect, progress.log_identity, progress.next_offset
         if not self._stable:
-            raise ProtocolError("it sent LogProgress, but does not declare stable_offsets")
+            if identity or offset:
+                raise ProtocolError("it sent LogProgress, but does not declare stable_offsets")
+            check_position_size(len(progress.position))
+            place = effect.source, effect.stream, progress.partition
+            self._owner._post(SourceSkipped(*place, None, progress.position))
+            return
+        if progress.position:
+            raise ProtocolError("LogProgress has a position, but stable_offsets need next_offset")
         if len(identity) > IDENTITY_BYTES_MAX or offset > OFFSET_MAX + 1:
             raise ProtocolError(
                 f"LogProgress has offset {offset} and an identity of {len(identity)} bytes; the"
