@@ -8,11 +8,13 @@ import re
 import signal
 import tempfile
 from collections.abc import AsyncIterator
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
 import pytest_asyncio
-from aiohttp import web
+from aiohttp import ClientError, request, web
 from harness.deployment import Deployment, deployed
 
 from conveyor_cli.processes import children_of, free_ports, program, wait_until
@@ -20,7 +22,12 @@ from conveyor_connectors.catalog import Catalog
 from conveyor_connectors.host.policy_file import load_policy
 
 PAGE = Path(__file__).parents[1] / "docs" / "connector-hosts.md"
-POLICY = 'connectors: ["*"]\nwrite: ["{directory}/allowed"]\nconnect: ["localhost:*"]'
+POLICY = """
+connectors: ["*"]
+write: ["{directory}/allowed"]
+connect: ["localhost:*"]
+listen: ["localhost:*"]
+"""
 PIPELINE = """
 apiVersion: conveyor/v1
 kind: Pipeline
@@ -200,3 +207,24 @@ async def test_a_forbidden_path_waits_until_the_manifest_is_corrected(site: Site
     assert await site.deployment.apply_documents(manifest("allowed/shop.sqlite"))
     await site.deployment.wait_for_phase("orders", "Completed")
     assert not (site.directory / "shop.sqlite").exists()
+
+
+@pytest.mark.long
+@pytest.mark.asyncio
+async def test_a_webhook_is_answered_once_its_record_is_written(site: Site) -> None:
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    manifest = pipeline(f'{{listen: "{address}"}}').replace("connector/generate", "connector/http")
+    assert await site.deployment.apply_documents(manifest)
+
+    async def accepted(number: int) -> bool:
+        with suppress(ClientError):
+            async with request("POST", f"http://{address}/", json={"id": number}) as response:
+                return response.status == 200
+        return False
+
+    for number in (1, 2):
+        await wait_until(partial(accepted, number), "200", needs=[site.host, site.sidecar])
+        assert number in site.printed()
+        assert len(await site.deployment.registered()) == 3
+        site.host.kill()
+        site.host.start()

@@ -50,7 +50,7 @@ def stage(name, connector, kind=info_pb2.KIND_SINK, pipeline="default/p", **conf
 
 async def until(condition):
     async with asyncio.timeout(60):
-        while not (result := await condition()):  # noqa: ASYNC110 - polls another process
+        while not (result := await condition()):
             await asyncio.sleep(0.02)
     return result
 
@@ -155,7 +155,7 @@ async def test_bad_stages_get_a_problem_each_and_no_secret_leaks(host):
     assert problems["plain"].startswith("config.password: must be a secret reference")
     assert problems["missing"] == "waits for ${file:key}"
 
-    request = sink_pb2.WriteRequest(
+    request = sink_pb2.SinkRequest(
         call=record_pb2.Call(service="good"), records=[record_pb2.Record(payload=b"1")]
     )
     async with open_channel(f"unix:{worker_socket(host.sockets, 'default/p')}") as channel:

@@ -388,7 +388,9 @@ class SidecarNode:
             endpoint=self._addresses.advertised,
             processes=lambda: (
                 *self._local_processes.processes,
-                *self._local.pushed.processes(self._addresses.local),
+                *self._local.pushed.processes(
+                    self._addresses.local, self._local_processes.processes
+                ),
             ),
             heartbeat=self._heartbeat,
             on_registered=self._on_registered,

@@ -15,6 +15,7 @@ from conveyor_connectors.host.stages import StageRejectedError, prepare, problem
 from conveyor_connectors.stage import Stage
 from conveyor_sdk.handlers.calls.failures import handler_errors
 from conveyor_sdk.handlers.definition import Options, Service
+from conveyor_sdk.handlers.push_source import PushSource
 from conveyor_sdk.wire import info_pb2
 from conveyor_sdk.wire.connectors_pb2 import ConnectorStage
 
@@ -36,6 +37,8 @@ def built(connector: Connector, stage: Stage, wanted: ConnectorStage) -> Service
             f"the connector {wanted.connector!r} built {service!r}; its `build` must return a "
             f"{connector.connector_type.kind} with name=stage.service"
         )
+    if isinstance(service, PushSource):
+        service.is_hosted = True
     return service
 
 

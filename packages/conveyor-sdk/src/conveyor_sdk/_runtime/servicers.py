@@ -292,7 +292,9 @@ class InfoServicer(info_pb2_grpc.ServiceInfoServicer):
         carriers: Callable[[], Iterable[str]] = tuple,
     ) -> None:
         self._described = [
-            ServiceDescribed(one) for one in services if not isinstance(one, PushSource)
+            ServiceDescribed(one)
+            for one in services
+            if not isinstance(one, PushSource) or one.is_hosted
         ]
         self._pushing = pushing
         self._carriers = carriers

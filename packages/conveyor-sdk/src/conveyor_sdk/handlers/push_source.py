@@ -37,9 +37,15 @@ class PushContext:
 
 
 class PushSource(Service):
-    """A push source service, as returned by `@source.push`."""
+    """A push source service, as returned by `@source.push`.
+
+    Attributes:
+        is_hosted: Set by a connector host. The source is then listed by `Describe`, and pushes only
+            to a sidecar that has announced its address, never to the default one.
+    """
 
     kind = info_pb2.KIND_SOURCE
+    is_hosted = False
 
     def __init__(self, function: Callable[..., Any], options: Options) -> None:
         super().__init__(function, options)
@@ -53,6 +59,12 @@ class PushSource(Service):
     def word(self) -> str:
         """The decorator's name."""
         return "source.push"
+
+    async def describe(self) -> info_pb2.ServiceDescription:
+        """Return the service's entry in the `Describe` response."""
+        description = await super().describe()
+        description.push = True
+        return description
 
 
 class Pushing:
@@ -73,6 +85,7 @@ class Pushing:
         self._sidecar = sidecar_address(environ)
         self._tasks: list[asyncio.Task[None]] = []
         self._stopping = False
+        self._found = asyncio.Event()
 
     def found_by(self, ingress: str) -> None:
         """Use the ingress address that a sidecar announced when it discovered this process.
@@ -82,6 +95,7 @@ class Pushing:
         """
         if ingress.startswith(_LOOPBACK) and not self._fixed:
             self._sidecar = ingress
+            self._found.set()
 
     def start(self) -> None:
         """Start a task for each push source."""
@@ -101,6 +115,8 @@ class Pushing:
             await asyncio.wait(self._tasks, timeout=within_s)
 
     async def _run(self, source: PushSource) -> None:
+        if source.is_hosted and not self._fixed:
+            await self._found.wait()
         pause = RESTART_MIN_S
         client = PushClient(source.name, sidecar=lambda: self._sidecar, token=self._token)
         async with client:

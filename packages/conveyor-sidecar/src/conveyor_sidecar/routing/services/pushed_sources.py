@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import count
 from typing import Protocol
 
@@ -241,10 +241,18 @@ class PushedSources:
             del self._wanted[name]
         return bool(gone)
 
-    def processes(self, endpoint: str) -> tuple[FoundProcess, ...]:
-        """Describe the pushed sources as one local process: this sidecar, at `endpoint`."""
+    def processes(
+        self, endpoint: str, found: Iterable[FoundProcess] = ()
+    ) -> tuple[FoundProcess, ...]:
+        """Describe the pushed sources as one local process: this sidecar, at `endpoint`.
+
+        Connectors are omitted, because their workers are among the `found` processes.
+        """
+        hosted = {one.name for each in found for one in each.services if one.config_digest}
         services = [
-            DescribedService(name, "source", push=True, concurrency_max=0) for name in self._wanted
+            DescribedService(name, "source", push=True, concurrency_max=0)
+            for name in self._wanted
+            if name not in hosted
         ]
         return (FoundProcess(endpoint, (), tuple(services), described=True),) if services else ()
 
@@ -262,7 +270,7 @@ class PushedSources:
 
     def open(self, effect: OpenSource) -> None:
         """Open a stream for a source instance."""
-        name = self._table.routes.stages[effect.source.pipeline, effect.source.stage].service
+        name = self._table.routes.services[effect.service_id].name
         self._ways[effect.source, effect.stream] = _SourceStream(effect, name)
         self._post(SourceOpened(effect.source, effect.stream))
 
