@@ -1,0 +1,199 @@
+"""What the `files` source keeps in its journal.
+
+`entries` maps offsets to files, so that a replay repeats them. `seen` has the last version of each
+name, so that no file is read twice. The current listing is a temporary table, which keeps memory
+flat for any number of files.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from conveyor_connectors.files.locations import RETRY_S, Listed
+from conveyor_connectors.journal import Journal
+from conveyor_sdk import Busy, Context
+
+PAGE_FILES = 1000
+KEPT_S = 30 * 86_400
+"""How long a committed entry, and the name of a file that is gone, are kept."""
+
+TABLES = """
+CREATE TABLE IF NOT EXISTS entries (
+    first INTEGER PRIMARY KEY, end INTEGER NOT NULL, stop INTEGER NOT NULL, skip INTEGER NOT NULL,
+    name BLOB NOT NULL, version TEXT NOT NULL, size INTEGER NOT NULL, checksum INTEGER NOT NULL,
+    added REAL NOT NULL
+);
+CREATE TABLE IF NOT EXISTS seen (
+    name BLOB PRIMARY KEY, version TEXT NOT NULL, size INTEGER NOT NULL, checksum INTEGER NOT NULL,
+    gone_since REAL
+) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS bounds (pruned INTEGER NOT NULL, end INTEGER NOT NULL);
+INSERT INTO bounds SELECT 0, 0 WHERE NOT EXISTS (SELECT 1 FROM bounds);
+"""
+_LISTING = """
+CREATE TEMPORARY TABLE IF NOT EXISTS listing (
+    name BLOB PRIMARY KEY, version TEXT, size INTEGER, since REAL, listed REAL
+) WITHOUT ROWID
+"""
+
+
+class Version(NamedTuple):
+    """A file as it was read."""
+
+    name: str
+    version: str
+    size: int
+    checksum: int
+
+
+class Entry(NamedTuple):
+    """The offsets of one version of a file. A row's offset is `first` plus its place, less `skip`.
+
+    Attributes:
+        first: The first offset that is reserved for the file.
+        end: The first offset that is not.
+        stop: The offset after its last row, or 0 without rows. It is `end` until that is known.
+        skip: The number of bytes that an earlier entry covers, if the file has grown since.
+        file: The version.
+    """
+
+    first: int
+    end: int
+    stop: int
+    skip: int
+    file: Version
+
+
+class Candidate(NamedTuple):
+    """A listed file whose version has not been read.
+
+    Attributes:
+        file: The listed version.
+        quiet_s: For how long the listings have shown this version.
+        earlier: The version that was read, if any.
+        was_gone: Whether a listing has lacked the name since then.
+    """
+
+    file: Listed
+    quiet_s: float
+    earlier: Version | None
+    was_gone: bool
+
+
+class History:
+    """The journal as one reader of the partition sees it. Methods raise `Busy` once it is fenced.
+
+    Attributes:
+        end: The first offset that no file had when the partition was opened.
+    """
+
+    def __init__(self, journal: Journal, owner: int, end: int) -> None:
+        self._journal, self._owner, self.end = journal, owner, end
+
+    @classmethod
+    async def open(cls, journal: Journal, ctx: Context, resume: int) -> History:
+        """Claim the journal, and empty it after a seek to the start."""
+        async with journal.claim(ctx) as (db, claim):
+            await db.execute(_LISTING)
+            if claim.is_new_run and not resume:
+                await db.execute("DELETE FROM entries")
+                await db.execute("DELETE FROM seen")
+                await db.execute("UPDATE bounds SET pruned = 0, end = 0")
+            ((pruned, end),) = await db.execute_fetchall("SELECT pruned, end FROM bounds")
+            if not pruned <= resume <= end:
+                raise Busy(
+                    f"cannot resume at offset {resume}, because the journal {journal.path} covers "
+                    f"the offsets {pruned} to {end}. Restore the journal, or run `conveyor seek "
+                    "PIPELINE --to start` to read all files again",
+                    after=RETRY_S,
+                )
+        return cls(journal, claim.owner, end)
+
+    async def unfinished(self, resume: int) -> list[Entry]:
+        """Return the next entries that have rows at or after an offset."""
+        async with self._journal.transaction(self._owner) as db:
+            rows = await db.execute_fetchall(
+                "SELECT first, end, stop, skip, name, version, size, checksum FROM entries "
+                "WHERE first >= coalesce((SELECT max(first) FROM entries WHERE first <= ?1), 0) "
+                "AND stop > ?1 ORDER BY first LIMIT ?2",
+                (resume, PAGE_FILES),
+            )
+        return [Entry._make((*row[:4], Version(os.fsdecode(row[4]), *row[5:]))) for row in rows]
+
+    async def add_listed(self, files: Sequence[Listed], started: float) -> None:
+        """Store a part of the listing that began at a monotonic time."""
+        now = time.monotonic()
+        async with self._journal.transaction(self._owner) as db:
+            await db.executemany(
+                "INSERT INTO listing VALUES (?, ?, ?, ?, ?) ON CONFLICT (name) DO UPDATE SET "
+                "since = CASE WHEN version = excluded.version THEN since ELSE excluded.since END, "
+                "version = excluded.version, size = excluded.size, listed = excluded.listed",
+                [(os.fsencode(name), version, size, now, started) for name, version, size in files],
+            )
+
+    async def finish_listing(self, started: float) -> int:
+        """Note which files are gone or back. Return the size of the files that are not yet read."""
+        async with self._journal.transaction(self._owner) as db:
+            await db.execute("DELETE FROM listing WHERE listed != ?", (started,))
+            await db.execute(
+                "UPDATE seen SET gone_since = ? "
+                "WHERE gone_since IS NULL AND name NOT IN (SELECT name FROM listing)",
+                (time.time(),),
+            )
+            await db.execute(
+                "UPDATE seen SET gone_since = NULL WHERE gone_since IS NOT NULL "
+                "AND version = (SELECT version FROM listing WHERE listing.name = seen.name)"
+            )
+            ((size,),) = await db.execute_fetchall(
+                "SELECT total(l.size) FROM listing l LEFT JOIN seen s USING (name) "
+                "WHERE s.version IS NOT l.version"
+            )
+        return int(size)
+
+    async def candidates(self, after: str) -> list[Candidate]:
+        """Return the next new or changed files, in the order of their names."""
+        async with self._journal.transaction(self._owner) as db:
+            rows = await db.execute_fetchall(
+                "SELECT l.name, l.version, l.size, max(0, l.listed - l.since), "
+                "s.gone_since IS NOT NULL, s.version, s.size, s.checksum "
+                "FROM listing l LEFT JOIN seen s USING (name) "
+                "WHERE l.name > ? AND s.version IS NOT l.version ORDER BY l.name LIMIT ?",
+                (os.fsencode(after), PAGE_FILES),
+            )
+        candidates = []
+        for stored, version, size, quiet_s, was_gone, *earlier in rows:
+            name = os.fsdecode(stored)
+            read = None if earlier[0] is None else Version(name, *earlier)
+            candidates.append(Candidate(Listed(name, version, size), quiet_s, read, bool(was_gone)))
+        return candidates
+
+    async def record(self, entries: Sequence[Entry], seen: Sequence[Version]) -> None:
+        """Store entries and versions durably, in one transaction."""
+        now = time.time()
+        async with self._journal.transaction(self._owner) as db:
+            await db.executemany(
+                "INSERT OR REPLACE INTO entries VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)",
+                [(*one[:4], os.fsencode(one.file.name), *one.file[1:], now) for one in entries],
+            )
+            await db.executemany(
+                "INSERT OR REPLACE INTO seen VALUES (?, ?, ?, ?, NULL)",
+                [(os.fsencode(one.name), *one[1:]) for one in seen],
+            )
+            end = max((one.end for one in entries), default=0)
+            await db.execute("UPDATE bounds SET end = max(end, ?)", (end,))
+
+
+async def prune(journal: Journal, committed: int) -> None:
+    """Delete the old entries below a committed position, and the names of files long gone."""
+    old = {"committed": committed, "before": time.time() - KEPT_S}
+    async with journal.transaction(None) as db:
+        await db.execute(
+            "UPDATE bounds SET pruned = max(pruned, (SELECT coalesce(max(stop), 0) FROM entries "
+            "WHERE stop <= :committed AND added < :before))",
+            old,
+        )
+        await db.execute("DELETE FROM entries WHERE stop <= :committed AND added < :before", old)
+        await db.execute("DELETE FROM seen WHERE gone_since < :before", old)
