@@ -44,7 +44,7 @@ class Batch:
         bad_rows = [bad._replace(offset=bad.offset + shift) for bad in piece.bad_rows]
         self.pieces.append(Piece(piece.table, piece.places + shift, bad_rows))
         self.size += piece.table.get_total_buffer_size() + piece.places.nbytes
-        self.size += sum(len(bad.text) + len(bad.reason) for bad in bad_rows)
+        self.size += sum(len(bad.text) + len(bad.reason) + len(bad.payload) for bad in bad_rows)
 
     def extend(self, other: Batch) -> None:
         """Append another batch."""

@@ -113,11 +113,15 @@ def expanded(file: BinaryIO, compression: str, factor: int) -> Iterator[bytes]:
     with os.fdopen(file.fileno(), "rb", closefd=False) as stored:
         stored.seek(0)
         is_gzip = compression == "gzip"
-        stream = gzip.GzipFile(fileobj=stored) if is_gzip else pa.CompressedInputStream(stored, "zstd")
+        stream = (
+            gzip.GzipFile(fileobj=stored) if is_gzip else pa.CompressedInputStream(stored, "zstd")
+        )
         try:
             while chunk := stream.read(CHUNK_BYTES):
                 size += len(chunk)
                 check_expansion(size, stored.tell(), factor)
                 yield chunk
         except (OSError, EOFError, zlib.error, pa.ArrowException) as error:
-            raise UnreadableError(f"is a truncated or damaged {compression} file: {error}") from None
+            raise UnreadableError(
+                f"is a truncated or damaged {compression} file: {error}"
+            ) from None

@@ -34,7 +34,8 @@ CELLS_MAX = 20_000_000
 """A sheet is held in memory, with 32 bytes for each cell between its corners, even if empty."""
 _TABLE_CELLS = 100_000
 _SAMPLE_ROWS = 100
-_CELL = re.compile(rb"""\sr\s*=\s*["']([A-Za-z]{1,9})(\d{1,12})["']""")
+_CELL = re.compile(rb"""\sr\s*=\s*["']([A-Za-z]{1,9})(\d{1,12})["'](?![^<>]{0,99}/>)""")
+"""The reference of a cell that has content, and not just a format."""
 _XLS = b"\xd0\xcf\x11\xe0"
 
 

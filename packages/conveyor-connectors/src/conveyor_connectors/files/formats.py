@@ -172,8 +172,11 @@ class JsonlContent:
         declared = self._declared(found)
         for table, offsets in parsed_tables(self._lines, start, found, settings.columns, declared):
             bad_rows = [
-                BadRow((offset >> CHECK_BITS) - 1, in_manifest_terms(why.partition(": ")[2]), text)
-                for offset, why, text in offsets.bad_rows
+                bad._replace(
+                    offset=(bad.offset >> CHECK_BITS) - 1,
+                    reason=in_manifest_terms(bad.reason.partition(": ")[2]),
+                )
+                for bad in offsets.bad_rows
             ]
             yield Piece(table, (offsets.values >> CHECK_BITS) - 1, bad_rows)
 

@@ -129,7 +129,9 @@ class Directory:
         status = os.fstat(descriptor)
         if not stat.S_ISREG(status.st_mode):
             os.close(descriptor)
-            raise Busy(f"{printable(str(path))} is not a regular file; correct `path`", after=RETRY_S)
+            raise Busy(
+                f"{printable(str(path))} is not a regular file; correct `path`", after=RETRY_S
+            )
         return Opened(os.fdopen(descriptor, "rb"), _version(status), status.st_size)
 
 

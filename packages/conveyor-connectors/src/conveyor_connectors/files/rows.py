@@ -82,7 +82,12 @@ def _typed(piece: Piece, settings: RowSettings) -> Piece:
         return piece._replace(table=table)
     texts = to_records(piece.table.take(list(faults)), Columns()).payloads
     bad_rows = [
-        BadRow(int(piece.places[row]), why, text[:TEXT_CHARACTERS_MAX].decode(errors="replace"))
+        BadRow(
+            int(piece.places[row]),
+            why,
+            text[:TEXT_CHARACTERS_MAX].decode(errors="replace"),
+            bytes(text),
+        )
         for (row, why), text in zip(faults.items(), texts, strict=True)
     ]
     good = without(len(table), faults)

@@ -34,8 +34,9 @@ class _Selection(Settings):
 
     path: Annotated[str, AfterValidator(checked_path), Mark.PATH, Mark.ORIGIN]
     """A file, a directory with its subdirectories, or a shell pattern such as `inbox/**/*.csv`,
-    locally or after `s3://BUCKET/`. Unless the pattern spells them out, names are skipped that start
-    with `.`, `_` or `~$`, or end with `.tmp`, `.part`, `.partial`, `.filepart` or `.crdownload`.
+    locally or after `s3://BUCKET/`. Unless the pattern spells them out, names are skipped that
+    start with `.`, `_` or `~$`, or end with `.tmp`, `.part`, `.partial`, `.filepart` or
+    `.crdownload`.
     """
     exclude: tuple[str, ...] = ()
     """Names or shell patterns of files to skip, such as `README.md` or `old/*`."""
@@ -48,8 +49,8 @@ class _Selection(Settings):
     last line has no line break waits five times as long.
     """
     changed: Literal["stop", "reread", "ignore"] = "stop"
-    """What to do when a file that was read is overwritten: wait for you, read all its rows again, or
-    skip it. Lines that are appended to an uncompressed text file are always read, once.
+    """What to do when a file that was read is overwritten: wait for you, read all its rows again,
+    or skip it. Lines that are appended to an uncompressed text file are always read, once.
     """
     s3: S3Settings = Field(default_factory=S3Settings)
     """The server and credentials for an `s3://` path."""

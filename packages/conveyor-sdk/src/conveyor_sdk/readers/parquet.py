@@ -57,10 +57,7 @@ def parquet_tables(
     check_options(columns, schema)
     with waiting_for_repair(path), Path(path).open("rb") as file:
         try:
-            # In nanoseconds, INT96 timestamps outside the years 1677 to 2262 would wrap around.
-            parquet = pq.ParquetFile(
-                file, buffer_size=_BUFFER_BYTES, pre_buffer=False, coerce_int96_timestamp_unit="us"
-            )
+            parquet = open_parquet(file)
             log = Log(_identity(file))
             stored = resume.log.identity if isinstance(resume, LogOffset) else b""
             if resume and (stored not in (b"", log.identity) or resume > parquet.metadata.num_rows):
@@ -69,7 +66,7 @@ def parquet_tables(
                     "`conveyor seek PIPELINE --to start` to process all its rows"
                 )
             wanted = selected(parquet.schema_arrow, columns, schema)
-            for batch, row in _batches(parquet, int(resume or 0), wanted.names):
+            for batch, row in batches_from(parquet, int(resume or 0), wanted.names):
                 table, faults = converted(pa.table(batch), wanted)
                 if faults:
                     index = min(faults)
@@ -81,6 +78,14 @@ def parquet_tables(
             raise UnreadableError(f"is not a valid Parquet file: {error}") from error
 
 
+def open_parquet(file: BinaryIO) -> pq.ParquetFile:
+    """Read the footer of a file that is then read in constant memory."""
+    # In nanoseconds, INT96 timestamps outside the years 1677 to 2262 would wrap around.
+    return pq.ParquetFile(
+        file, buffer_size=_BUFFER_BYTES, pre_buffer=False, coerce_int96_timestamp_unit="us"
+    )
+
+
 def _identity(file: BinaryIO) -> bytes:
     """Return a digest of the footer, which has the size and statistics of every column chunk."""
     end = os.fstat(file.fileno()).st_size - _FOOTER_END_BYTES
@@ -88,7 +93,7 @@ def _identity(file: BinaryIO) -> bytes:
     return hashlib.sha256(os.pread(file.fileno(), length, end - length)).hexdigest()[:32].encode()
 
 
-def _batches(
+def batches_from(
     parquet: pq.ParquetFile, resume: int, names: Sequence[str]
 ) -> Iterator[tuple[pa.RecordBatch, int]]:
     """Yield the rows from `resume` on. Earlier row groups are not read."""

@@ -43,7 +43,7 @@ IRREGULAR_BYTES = 256 * 1024
 """How much `CsvReader` parses for one table. It is slower, and holds the GIL."""
 
 
-class _Rows(NamedTuple):
+class ParsedRows(NamedTuple):
     """Parsed rows, their offsets, and the reason for the index of each bad one.
 
     A column holds strings, or already has its declared type.
@@ -110,7 +110,7 @@ def csv_tables(
         advice = "; to name the columns of a file without a header, use names="
         wanted = selected(found, columns, schema, advice)
         parser = BlockParser(reader.names, reader.delimiter, wanted, null_values)
-        blocks = _parsed(reader, file, parser, wanted.names)
+        blocks = parsed_rows(reader, file, parser, wanted.names)
         typed = (_typed(rows, wanted, null_values, strings_can_be_null) for rows in blocks)
         yield from _read_ahead(_tables(reader, file, typed))
 
@@ -125,7 +125,7 @@ def _read_ahead(tables: Iterator[T]) -> Iterator[T]:
 
 
 def _tables(
-    reader: CsvReader, file: BinaryIO, blocks: Iterator[_Rows]
+    reader: CsvReader, file: BinaryIO, blocks: Iterator[ParsedRows]
 ) -> Iterator[tuple[pa.Table, RowOffsets]]:
     """Add the text of each bad row."""
     start = reader.place
@@ -145,16 +145,17 @@ def _spell(option: str, value: object) -> str:
     return f"{'names' if option == 'columns' else option}={value!r}"
 
 
-def _parsed(
+def parsed_rows(
     reader: CsvReader, file: BinaryIO, parser: BlockParser, wanted: Sequence[str]
-) -> Iterator[_Rows]:
+) -> Iterator[ParsedRows]:
+    """Yield the rest of the file in blocks, without converting their strings."""
     place, tail = reader.place, reader.tail
     while True:
         data = os.pread(file.fileno(), BLOCK_BYTES, place) if reader.is_plain else b""
         data = data[: data.rfind(b"\n") + 1]
         bounds = line_bounds(data)
         if data and (table := parser.parse(data, bounds)) is not None:
-            yield _Rows(table, line_offsets(data, bounds[1:], place, tail), {})
+            yield ParsedRows(table, line_offsets(data, bounds[1:], place, tail), {})
             place, tail = place + len(data), (tail + data[-TAIL_BYTES:])[-TAIL_BYTES:]
             continue
         if place != reader.place:
@@ -165,7 +166,7 @@ def _parsed(
         place, tail = reader.place, reader.tail
 
 
-def _irregular(reader: CsvReader, wanted: Sequence[str]) -> Iterator[_Rows]:
+def _irregular(reader: CsvReader, wanted: Sequence[str]) -> Iterator[ParsedRows]:
     """Parse `IRREGULAR_BYTES` or the rest of the file. An error follows the rows before it."""
     end = reader.place + IRREGULAR_BYTES
     cells: list[Cells] = []
@@ -191,14 +192,14 @@ def _irregular(reader: CsvReader, wanted: Sequence[str]) -> Iterator[_Rows]:
         offsets.append(offset_of(reader.place, reader.tail))
     if cells:
         columns = {name: pa.array([row.get(name) for row in cells], pa.string()) for name in wanted}
-        yield _Rows(pa.table(columns), np.array(offsets, np.int64), faults)
+        yield ParsedRows(pa.table(columns), np.array(offsets, np.int64), faults)
     if failure is not None:
         raise failure
 
 
 def _typed(
-    rows: _Rows, schema: pa.Schema, null_values: Sequence[str], strings_can_be_null: bool
-) -> _Rows:
+    rows: ParsedRows, schema: pa.Schema, null_values: Sequence[str], strings_can_be_null: bool
+) -> ParsedRows:
     """Give the table its declared types and remove its bad rows, which keep their offsets."""
     table, numbers = rows.table, np.flatnonzero(without(len(rows.table), rows.faults))
     if rows.faults:
@@ -219,4 +220,4 @@ def _typed(
         table = table.set_column(index, field.name, column)
     table, faults = converted(table, schema)
     faults = rows.faults | {int(numbers[row]): why for row, why in faults.items()}
-    return _Rows(table, rows.offsets, faults)
+    return ParsedRows(table, rows.offsets, faults)

@@ -75,22 +75,34 @@ def jsonl_tables(
         file = LineFile(opened, growing=growing)
         place = file.place_of(resume) if resume else 0
         found = pa.schema([]) if growing else inferred(file, columns, declared)
-        if not found.names and not declared:
-            if any(block.data.strip() for block in file.blocks(place, BLOCK_BYTES)):
-                raise UnreadableError("has no keys in its first lines. Declare them with schema=")
-            return
-        fields = {field.name: _without_null_lists(field) for field in found}
-        fields |= {field.name: field for field in schema or ()}
-        advice = "; a column that first appears late in the file must be in schema="
-        parser = BlockParser(
-            selected(pa.schema(fields.values()), columns, None, advice),
-            declared,
-            skips_others=columns is not None,
-            terminator=file.terminator,
-        )
-        for table, offsets in _combined(_parsed_ahead(parser, file.blocks(place, BLOCK_BYTES))):
-            if len(table) or offsets.bad_rows:
-                yield table, offsets
+        yield from parsed_tables(file, place, found, columns, schema)
+
+
+def parsed_tables(
+    file: LineFile,
+    place: int,
+    found: pa.Schema,
+    columns: Sequence[str] | None,
+    schema: pa.Schema | None,
+) -> Iterator[tuple[pa.Table, RowOffsets]]:
+    """Yield the lines from byte `place` on, with the types in `schema` or else in `found`."""
+    declared = schema.names if schema is not None else []
+    if not found.names and not declared:
+        if any(block.data.strip() for block in file.blocks(place, BLOCK_BYTES)):
+            raise UnreadableError("has no keys in its first lines. Declare them with schema=")
+        return
+    fields = {field.name: _without_null_lists(field) for field in found}
+    fields |= {field.name: field for field in schema or ()}
+    advice = "; a column that first appears late in the file must be in schema="
+    parser = BlockParser(
+        selected(pa.schema(fields.values()), columns, None, advice),
+        declared,
+        skips_others=columns is not None,
+        terminator=file.terminator,
+    )
+    for table, offsets in _combined(_parsed_ahead(parser, file.blocks(place, BLOCK_BYTES))):
+        if len(table) or offsets.bad_rows:
+            yield table, offsets
 
 
 def _without_null_lists(field: pa.Field, *, in_list: bool = False) -> pa.Field:
