@@ -24,7 +24,7 @@ async def events(resume: int | None, ctx: Context) -> AsyncGenerator[object, Non
         yield Unreadable(Record(b"\xffbad", key=b"k"), "not Avro"), 2
         yield Advance(3)
     yield Backlog(1234)
-    while not (DIRECTORY / "finish").exists():  # noqa: ASYNC110 - polls a file
+    while not (DIRECTORY / "finish").exists():
         await asyncio.sleep(0.05)
     yield Advance(4)
 

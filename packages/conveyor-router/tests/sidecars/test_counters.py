@@ -171,3 +171,17 @@ def test_a_stage_that_has_moved_away_holds_no_watermark() -> None:
     book.take(heartbeat, 0)
     book.take(SidecarHeartbeatRequest(sidecar_id="a", boot_id="1"), 0)
     assert not book.total("default/p", "s").HasField("watermark")
+
+
+def test_a_backlog_is_known_only_while_a_sidecar_reports_it() -> None:
+    """A source that has caught up reports 0, which differs from one that reports nothing."""
+    book = CountersBook()
+    book.take(beat("a", "1"), 0)
+    assert not book.total("default/p", "s").HasField("backlog")
+    book.take(beat("a", "1", backlog=0), 0)
+    assert book.total("default/p", "s").HasField("backlog")
+    book.take(beat("a", "1", backlog=3), 0)
+    book.take(beat("b", "1", backlog=4), 0)
+    assert book.total("default/p", "s").backlog == 7
+    book.take(SidecarHeartbeatRequest(sidecar_id="b", boot_id="1"), 0)
+    assert book.total("default/p", "s").backlog == 3

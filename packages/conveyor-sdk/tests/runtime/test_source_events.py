@@ -87,7 +87,7 @@ async def opened(origin, understands=EVERYTHING, **opening):
 )
 def test_the_last_position_of_a_bounded_source_is_committed(items, stable, position):
     origin, told = yielding(*items, stable_offsets=stable), []
-    origin.ended(lambda position: told.append(position))  # noqa: PLW0108 - needs a signature
+    origin.ended(lambda position: told.append(position))
     result = run_pipeline(origin)
     assert (result.positions, result.source_failures) == ({"0": position}, {})
     assert told[-1] == position

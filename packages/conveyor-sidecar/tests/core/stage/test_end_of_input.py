@@ -69,6 +69,21 @@ def test_it_is_asked_until_nothing_comes_and_then_the_end_is_committed() -> None
     assert not bench.got(CallService)
 
 
+def test_a_sink_is_asked_until_it_succeeds_and_has_then_written_nothing_more() -> None:
+    """Even a rejection is retried, and the end is committed only after the success."""
+    bench = Harness(linger_ms=0)
+    bench.do(ServiceUp("me/k", 1))
+    bench.table("src>k", {"k": "me"}, partitions=(SourcePartition("k", 0, "0", term=5),))
+    rejected = (Failure(0, FailureKind.REJECT, "cannot close the file"),)
+    bench.do(CallFinished(bench.one(CallService).call_id, None, rejected))
+    assert not bench.got(CommitPositions) + bench.got(StoreDeadLetter)
+    bench.do(Tick(), after_ms=60_000)
+    bench.do(CallFinished(bench.one(CallService).call_id))
+    assert bench.one(CommitPositions).positions[0].finished
+    counters = bench.engine.statistics().stages[PIPELINE, "k"]
+    assert (counters.written, counters.settled) == (0, counters.received)
+
+
 def test_where_nothing_is_left_one_question_is_enough() -> None:
     """A stage with nothing to flush is called only once."""
     bench = asked()

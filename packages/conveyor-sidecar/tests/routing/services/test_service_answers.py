@@ -128,3 +128,20 @@ def test_why_a_source_could_not_send_a_record_is_bounded() -> None:
     unfit = source_pb2.Oversize(before=0, reason="r" * 5_000, detail="d" * 50_000)
     ((named,), _) = tombstones(batch(oversize=[unfit]), stable=False)
     assert (len(named.reason), len(named.detail)) == (1_024, 8_192)
+
+
+@pytest.mark.parametrize(
+    ("record", "reason", "message"),
+    [
+        (RECORD.SerializeToString(), "", "needs a reason"),
+        (record_pb2.Record(payload=bytes(4 * 1024 * 1024)).SerializeToString(), "bad", "may have"),
+        (b"\xff", "bad", "cannot be parsed"),
+        (record_pb2.Record(table={"rows": 1}).SerializeToString(), "bad", "must not be a table"),
+    ],
+    ids=["no reason", "too large", "garbage", "table"],
+)
+def test_a_tombstone_keeps_only_a_valid_record(record: bytes, reason: str, message: str) -> None:
+    """A redrive sends the record to services, so it must be one that they can parse."""
+    unfit = source_pb2.Oversize(reason=reason, record=record)
+    with pytest.raises(ProtocolError, match=message):
+        tombstones(batch(oversize=[unfit]), stable=False)

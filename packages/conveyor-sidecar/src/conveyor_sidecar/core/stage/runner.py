@@ -48,7 +48,7 @@ from conveyor_sidecar.core.stage.bad_rows import rows_problem
 from conveyor_sidecar.core.stage.calls import Calls
 from conveyor_sidecar.core.stage.dead_letters import PendingDeadLetters
 from conveyor_sidecar.core.stage.dead_outputs import dead_outputs, live_outputs
-from conveyor_sidecar.core.stage.end_of_input import EndOfInput
+from conveyor_sidecar.core.stage.end_of_input import EndOfInput, asks_on
 from conveyor_sidecar.core.stage.nacks import Nacks
 from conveyor_sidecar.core.stage.response_checks import failures_problem, outputs_problem
 from conveyor_sidecar.core.stage.service_marks import ServiceMarks
@@ -294,6 +294,8 @@ class Runner:
         if self.stage.kind is StageKind.SINK:
             written = count - len(failures) - len(again)
             self._counters.written += _handled_rows(tracked.frame, again, failures)
+            if not self.end_of_input.rests:
+                self._count_ends(tracked, again.union(one.index for one in failures))
             self.calls.succeeded(written)
             if (part := _part(tracked, again, failures)) is not None:
                 part.release()
@@ -304,6 +306,13 @@ class Runner:
                 tracked, sorted(again), tracked.frame.rows_at(again - untouched)
             )
         self._worked_off(tracked, count - len(again))
+
+    def _count_ends(self, tracked: TrackedFrame, unhandled: set[int]) -> None:
+        """Keep the end-of-input records that a sink has handled out of its written records."""
+        handled = set(range(tracked.frame.count)) - unhandled
+        ends = sum([asks_on(tracked, place) for place in handled])
+        self._counters.written -= ends
+        self._counters.passed += ends
 
     def _all_handled(self, event: CallFinished) -> None:
         """Handle a transform's response without failures, sending the outputs first."""
