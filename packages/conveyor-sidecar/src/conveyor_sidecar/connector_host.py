@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 import grpc
 
+from conveyor_config.secret_files import NoSecretError
 from conveyor_grpc.convert.connectors import hosted_stages
 from conveyor_grpc.errors import DeniedError, NotReadyError
 from conveyor_grpc.interceptors import Context
@@ -26,7 +27,6 @@ from conveyor_sdk.process.channels import open_channel
 from conveyor_sdk.wire import connectors_pb2 as wire
 from conveyor_sdk.wire.connectors_pb2_grpc import ConnectorHostStub
 from conveyor_sidecar.discovery import FoundProcess, connector_host
-from conveyor_sidecar.routing.services.secret_files import NoSecretError
 from conveyor_sidecar.routing.services.secrets import SecretConfig, waits_for
 from conveyor_sidecar.routing.token_channel import with_token
 

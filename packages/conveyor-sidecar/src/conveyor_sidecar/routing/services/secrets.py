@@ -13,15 +13,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from pathlib import Path
 
+from conveyor_config.secret_files import NoSecretError, read_reference
 from conveyor_registry.model.secret_references import Reference, may_refer, split
 from conveyor_sdk.process.redaction import HIDDEN_LENGTH_MIN, echoed_forms
 from conveyor_sidecar.core.table import Table
-from conveyor_sidecar.routing.services.secret_files import NoSecretError, read_secret
 
 logger = logging.getLogger(__name__)
 
@@ -236,15 +235,4 @@ class Secrets:
         Raises:
             NoSecretError: The secret has no value.
         """
-        if reference.kind == "file":
-            if self._folder is None:
-                raise NoSecretError("CONVEYOR_SECRETS_DIR is not set")
-            return read_secret(self._folder, reference.name)
-        value = os.environ.get(reference.name)
-        if value is None:
-            raise NoSecretError("the variable is not set in the sidecar's environment")
-        try:
-            value.encode()
-        except UnicodeEncodeError:
-            raise NoSecretError("the variable is not UTF-8") from None
-        return value
+        return read_reference(reference, self._folder, "the sidecar")

@@ -27,6 +27,7 @@ from dataclasses import dataclass, field
 import grpc
 import grpc.aio
 
+from conveyor_config.secret_files import NoSecretError
 from conveyor_grpc.backoff import backoff_delays
 from conveyor_registry.model import ServiceTls, is_loopback
 from conveyor_registry.model.addresses import reason_against
@@ -34,7 +35,6 @@ from conveyor_registry.model.secret_references import Reference, split
 from conveyor_sdk.process.cancellation import cancellations
 from conveyor_sdk.process.local_token import fits_metadata
 from conveyor_sidecar.routing.client_pool import ClientPool, Pinned
-from conveyor_sidecar.routing.services.secret_files import NoSecretError
 from conveyor_sidecar.routing.services.secrets import waits_for
 
 logger = logging.getLogger(__name__)

@@ -3,7 +3,7 @@ from pathlib import Path
 
 import pytest
 
-from conveyor_sidecar.routing.services.secret_files import (
+from conveyor_config.secret_files import (
     FILE_BYTES_MAX,
     NoSecretError,
     read_secret,

@@ -1,4 +1,4 @@
-"""Reads secrets from files in one directory, such as a Kubernetes secret volume."""
+"""Reads secrets from variables, and from files in one directory such as a Kubernetes volume."""
 
 from __future__ import annotations
 
@@ -6,11 +6,38 @@ import os
 import stat
 from pathlib import Path
 
+from conveyor_registry.model.secret_references import Reference
+
 FILE_BYTES_MAX = 64 << 10
 
 
 class NoSecretError(Exception):
     """A secret has no value; the message gives the operator the reason."""
+
+
+def read_reference(reference: Reference, folder: Path | None, process: str) -> str:
+    """Return the value of a secret reference.
+
+    Args:
+        reference: The variable or file.
+        folder: The secrets directory, if one is configured.
+        process: What to call the current process in a message, such as `the sidecar`.
+
+    Raises:
+        NoSecretError: The secret has no value.
+    """
+    if reference.kind == "file":
+        if folder is None:
+            raise NoSecretError("CONVEYOR_SECRETS_DIR is not set")
+        return read_secret(folder, reference.name)
+    value = os.environ.get(reference.name)
+    if value is None:
+        raise NoSecretError(f"the variable is not set in {process}'s environment")
+    try:
+        value.encode()
+    except UnicodeEncodeError:
+        raise NoSecretError("the variable is not UTF-8") from None
+    return value
 
 
 def read_secret(folder: Path, name: str) -> str:
