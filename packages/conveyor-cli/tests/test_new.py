@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from conveyor_cli.commands.new import TEMPLATE_NAMES
 from conveyor_cli.main import cli
 
 
@@ -38,3 +39,23 @@ def test_nothing_is_overwritten(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     assert sorted(one.name for one in tmp_path.iterdir()) == ["notes", "shop"]
     assert Path("notes").read_text() == "mine"
     assert not any(Path("shop").iterdir())
+
+
+def test_the_default_is_the_python_project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The tutorial and users' scripts rely on these files."""
+    monkeypatch.chdir(tmp_path)
+    names = ("README.md", "orders.csv", "pipeline.yaml", "services.py", "test_services.py")
+    printed = "".join(f"shop/{name}\n" for name in names) + "\nRun it: conveyor dev shop\n"
+    assert CliRunner().invoke(cli, ["new", "shop"]).output == printed
+
+
+@pytest.mark.parametrize("template", TEMPLATE_NAMES)
+def test_every_template_is_valid(
+    template: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    assert f"  {template}  " in CliRunner().invoke(cli, ["new", "--help"]).output
+    assert CliRunner().invoke(cli, ["new", "shop", "--template", template]).exit_code == 0
+    validated = CliRunner().invoke(cli, ["validate", "-f", "shop"])
+    assert (validated.exit_code, validated.stderr) == (0, "")
+    assert "/shop is valid" in validated.stdout

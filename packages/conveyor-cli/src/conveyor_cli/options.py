@@ -7,6 +7,7 @@ and completion stay fast.
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, Literal, TypeVar
 
 import click
@@ -55,6 +56,11 @@ _TIMEOUT = click.option(
     type=click.FloatRange(0.1, 60),
     metavar="SECONDS",
     help=f"How long to wait for the routers. [default: {DEFAULT_TIMEOUT_S:g}]",
+)
+policy_option = click.option(
+    "--policy",
+    type=click.Path(exists=True, dir_okay=False, resolve_path=True, path_type=Path),
+    help="The policy for connectors on this machine. [default: the project's policy.yaml, if any]",
 )
 
 

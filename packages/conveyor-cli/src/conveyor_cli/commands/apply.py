@@ -15,12 +15,12 @@ from conveyor_cli.display.apply_outcomes import (
 from conveyor_cli.display.data_effects import allow_reset_option, can_ask
 from conveyor_cli.display.output import print_data
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
-from conveyor_config import ConfigError, Manifests, ManifestsRefused, load_manifests
+from conveyor_cli.manifests import load_checked, read_checked
+from conveyor_config import ConfigError, Manifests, ManifestsRefused
 from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_operations.pipelines.applying import (
     SECONDS_EACH,
     invalid_manifests,
-    read_manifests,
     require_documents,
     submit,
 )
@@ -74,7 +74,7 @@ def apply(
     unless the stage has `renamedFrom: OLD-ID`, or you confirm the reset at the prompt or with
     --allow-reset.
     """
-    manifests = read_manifests(paths)
+    manifests = read_checked(paths)
     for warning in manifests.warnings:
         _warn(str(warning))
 
@@ -118,12 +118,13 @@ def apply(
 def validate(context: CommandContext, *, paths: Sequence[str]) -> None:
     """Check manifests without contacting a cluster.
 
-    Reports every problem with its file, line and key. To also check that the services exist and
-    have the required capabilities, use `conveyor apply --dry-run`.
+    Reports every problem with its file, line and key, including those in the config of an installed
+    connector. Values with secret references are left to the connector host. To also check that the
+    services exist and have the required capabilities, use `conveyor apply --dry-run`.
     """
     form = context.output
     try:
-        manifests = load_manifests(paths)
+        manifests = load_checked(paths)
     except ManifestsRefused as error:
         if form == "table":
             raise invalid_manifests(error) from None

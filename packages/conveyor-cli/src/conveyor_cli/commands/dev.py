@@ -8,6 +8,7 @@ from pathlib import Path
 import click
 
 from conveyor_cli.errors import CommandFailed, ExitCode
+from conveyor_cli.options import policy_option
 from conveyor_operations.defaults import ENDPOINT_VARIABLE
 from conveyor_raft.cli.lazy_group import examples
 
@@ -22,13 +23,18 @@ KEPT = (ENDPOINT_VARIABLE, "CONVEYOR_SECRETS_DIR")
 @click.option(
     "--processes", is_flag=True, help="Run each service in its own process, to use more CPU cores."
 )
-def dev(*, path: Path, processes: bool) -> None:
+@policy_option
+def dev(*, path: Path, processes: bool, policy: Path | None) -> None:
     """Run a project on this machine, and reload it when files change.
 
     Starts a router, a sidecar and every Python file in the directory that declares services, and
     applies the directory's manifests. A changed file is restarted or applied again. If it has an
     error, the previous version keeps running. If you name a Python file or a manifest instead of
     the directory, the other files of that kind are ignored.
+
+    If a manifest names a connector, a connector host starts too. Its paths are relative to the
+    project directory. By default, connectors may use that directory and S3, connect to any server,
+    and listen on loopback; --policy or a policy.yaml in the directory replaces these limits.
 
     Press Ctrl-C to shut down gracefully, and again to stop immediately. Progress is stored in
     .conveyor, and the next run resumes from it. While the project runs, other commands such as
@@ -75,7 +81,8 @@ def dev(*, path: Path, processes: bool) -> None:
         errors = []
         try:
             with Screen() as screen:
-                asyncio.run(run(DevSession(path, screen, port, processes=processes)))
+                session = DevSession(path, screen, port, processes=processes, policy=policy)
+                asyncio.run(run(session))
         except* (ProcessFailedError, BrokenPipeError) as group:
             errors = _single(group)
         if not any(isinstance(error, PortTakenError) for error in errors):

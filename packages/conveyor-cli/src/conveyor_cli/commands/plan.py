@@ -24,10 +24,11 @@ from conveyor_cli.display.forecast_views import (
 )
 from conveyor_cli.display.output import print_data
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
+from conveyor_cli.manifests import read_checked
 from conveyor_config import Manifests
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.wire import admin_pb2 as wire
-from conveyor_operations.pipelines.applying import SECONDS_EACH, read_manifests
+from conveyor_operations.pipelines.applying import SECONDS_EACH
 from conveyor_operations.pipelines.rejections import ALL_STAGES, after_rejection
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_registry.model import too_much
@@ -63,7 +64,7 @@ def plan(context: CommandContext, *, paths: Sequence[str], allow_reset: bool) ->
     not affected. Exits with 0 if an apply would change nothing, with 6 if it would change
     something, and with 1 if it would be rejected.
     """
-    manifests = read_manifests(paths)
+    manifests = read_checked(paths)
     for warning in manifests.warnings:
         click.secho(shown(str(warning)), fg="yellow", err=True)
     sent = [document.canonical() for document in manifests.documents]

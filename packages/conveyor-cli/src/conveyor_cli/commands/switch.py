@@ -14,12 +14,12 @@ from conveyor_cli.display.apply_outcomes import problem_lines
 from conveyor_cli.display.data_effects import allow_reset_option, effect_lines
 from conveyor_cli.display.output import print_data
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
+from conveyor_cli.manifests import read_checked
 from conveyor_config import Manifests
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_operations.checkpoints.rollout import Rollout, pipeline_of
 from conveyor_operations.overview.figures import counted
-from conveyor_operations.pipelines.applying import read_manifests
 from conveyor_operations.pipelines.rejections import (
     ALL_STAGES,
     after_rejection,
@@ -90,7 +90,7 @@ def switch(
     restored and the command exits with 1. Records that sinks wrote after the savepoint are then
     written again, so remove the earlier copies.
     """
-    manifests = read_manifests(paths)
+    manifests = read_checked(paths)
     rollout = Rollout(
         document=pipeline_of(manifests),
         target=target,

@@ -1,8 +1,9 @@
-"""The output of `conveyor connectors list` and `describe`."""
+"""The output of `conveyor connectors list`, `describe` and `check`."""
 
 from __future__ import annotations
 
 import textwrap
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict
 from typing import Any
@@ -19,8 +20,11 @@ from conveyor_connectors.config_schema import (
     summary_of,
 )
 from conveyor_connectors.connector import Connector
+from conveyor_operations.connector_checks import StageCheck
+from conveyor_operations.overview.figures import counted
 
 WIDTH = 100
+_STYLES = {"ok": "green", "warning": "yellow", "error": "red"}
 
 
 def connector_table(connectors: Sequence[Installed]) -> PlainTable:
@@ -100,3 +104,37 @@ def _setting_lines(setting: Setting) -> Text:
     for text in textwrap.wrap(setting.description, WIDTH - 6, break_on_hyphens=False):
         line.append(f"\n      {shown(text)}")
     return line
+
+
+def check_lines(checks: Sequence[StageCheck]) -> Iterator[Text]:
+    """Yield the findings under their stage and host, and then the totals."""
+    for one in checks:
+        host = f", from {one.host}" if one.host else ""
+        stage = f"{one.pipeline.removeprefix('default/')}: {one.stage}"
+        yield Text(shown(f"{stage} (connector/{one.connector}{host})"), "bold")
+        for finding in one.findings:
+            line = Text("  ")
+            line.append(f"{shown(finding.status):<7}", _STYLES.get(finding.status, ""))
+            text = f"{finding.subject}: {finding.message}"
+            text += f"\nnext: {finding.remedy}" if finding.remedy else ""
+            line.append(shown(f"  {text}").replace("\n", "\n" + " " * 11))
+            yield line
+    totals = Counter(finding.status for one in checks for finding in one.findings)
+    stages = counted(len({(one.pipeline, one.stage) for one in checks}), "stage")
+    errors, warnings = (counted(totals[status] or "no", status) for status in ("error", "warning"))
+    yield Text(f"checked {stages}: {errors}, {warnings}")
+
+
+def check_data(one: StageCheck) -> dict[str, Any]:
+    """Return the check of one stage from one host, for structured output."""
+    return {
+        "pipeline": one.pipeline,
+        "stage": one.stage,
+        "connector": one.connector,
+        "host": one.host or None,
+        "failed": one.failed,
+        "findings": [
+            {key: getattr(finding, key) for key in ("subject", "status", "message", "remedy")}
+            for finding in one.findings
+        ],
+    }

@@ -20,6 +20,7 @@ from conveyor_cli.dev.project import near
 from conveyor_cli.dev.screen import Screen
 from conveyor_cli.display.apply_outcomes import document_before, outcome_lines, problem_lines
 from conveyor_cli.errors import shown
+from conveyor_cli.manifests import load_checked
 from conveyor_config import ConfigError, Manifests, load_manifests
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import ControlError, NotFoundError
@@ -56,7 +57,7 @@ class AppliedManifests:
         """
         self._rejections = {}
         try:
-            manifests = load_manifests(map(near, files))
+            manifests = load_checked(map(near, files))
             parts = {str(file): load_manifests([near(file)]) for file in files}
         except ConfigError as error:
             self._screen.say(NAME, shown(str(error)), "red")

@@ -19,13 +19,15 @@ class Guard:
 
     def __init__(self, process: subprocess.Popen[str]) -> None:
         self._process = process
+        self._pids: tuple[int, ...] = ()
 
     def watch(self, *pids: int) -> None:
         """Have the guard terminate these processes if the current process dies.
 
         Each call replaces the previous list, because the ID of an exited process can be reused.
         """
-        if self._process.stdin is not None:
+        if self._process.stdin is not None and pids != self._pids:
+            self._pids = pids
             self._process.stdin.write(" ".join(map(str, pids)) + "\n")
             self._process.stdin.flush()
 

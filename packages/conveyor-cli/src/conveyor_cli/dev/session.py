@@ -16,6 +16,7 @@ import tempfile
 import zlib
 from collections.abc import Callable, Iterable
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from watchfiles import PythonFilter, awatch
 
@@ -30,6 +31,7 @@ from conveyor_cli.dev.service_processes import ServiceProcesses
 from conveyor_cli.dev.state_directory import NAME as STATE_DIRECTORY
 from conveyor_cli.dev.state_directory import state_directory
 from conveyor_cli.errors import shown
+from conveyor_cli.manifests import connectors_in
 from conveyor_cli.processes import (
     LocalCluster,
     LocalProcess,
@@ -38,6 +40,7 @@ from conveyor_cli.processes import (
     usual_or_free_port,
     wait_until,
 )
+from conveyor_config import ConfigError, load_manifests
 from conveyor_config.manifest import SUFFIXES
 from conveyor_grpc.channel import LeaderChannel
 from conveyor_grpc.clients import RouterAdminClient
@@ -47,6 +50,9 @@ from conveyor_operations.connection import default_endpoints
 from conveyor_operations.defaults import ENDPOINT_VARIABLE
 from conveyor_operations.overview.listing import pipeline_statuses
 from conveyor_sdk.push_client import sidecar_address
+
+if TYPE_CHECKING:
+    from conveyor_cli.dev.connector_host import ConnectorHost
 
 SIDECAR_VARIABLE = "SIDECAR_ENDPOINT"
 PROCESSES_VARIABLE = "CONVEYOR_PROCESSES"
@@ -82,6 +88,7 @@ class DevSession:
         screen: Receives all output.
         port: Returns the port to use, given the default port.
         processes: Whether each service gets a process, unless its file's `run` says otherwise.
+        policy: The connector host's policy file. Defaults to the project's `policy.yaml`, if any.
     """
 
     def __init__(
@@ -91,7 +98,10 @@ class DevSession:
         port: Callable[[int], int] = usual_or_free_port,
         *,
         processes: bool = False,
+        policy: Path | None = None,
     ) -> None:
+        self._policy = policy
+        self._host: ConnectorHost | None = None
         self._processes = processes
         self._path = path
         self._port = port
@@ -101,6 +111,8 @@ class DevSession:
         self._stamps: dict[Path, Stamps] = {}
         self._renewing: dict[Path, asyncio.Task[None]] = {}
         self._applied: Stamps | None = None
+        self._searched: Stamps | None = None
+        """The manifests that were last searched for connectors."""
         self._proposed = ""
         self._spoken: set[str] = set()
         """Every process that has run, so that its final output is still read after it exits."""
@@ -203,7 +215,7 @@ class DevSession:
         """Start the router and sidecar, and follow file changes."""
         self._router.start()
         self._sidecar.start()
-        self._guard.watch(self._sidecar.pid, self._router.pid)
+        self._watch_processes()
         address = self._cluster.endpoints
         found = default_endpoints().replace("localhost", "127.0.0.1") == address
         hint = "" if found else f"; for other commands: export {ENDPOINT_VARIABLE}={address}"
@@ -219,6 +231,10 @@ class DevSession:
             await wait_until(self._leads, "the router to become leader", timeout_seconds=math.inf)
             self._screen.say("dashboard", f"http://{self._dashboard}")
             tasks.create_task(self._follow_pipelines())
+
+    def _watch_processes(self) -> None:
+        processes = (self._sidecar, self._router, *([self._host.process] if self._host else ()))
+        self._guard.watch(*(one.pid for one in processes if one.running))
 
     async def _leads(self) -> bool:
         with contextlib.suppress(ControlError):
@@ -262,6 +278,7 @@ class DevSession:
             await self._services.stop(file)
             self._screen.say(file.name, "the file was removed; its services have stopped")
         manifests = _stamps_of(project.manifests)
+        await self._follow_connectors(project, manifests)
         now = asyncio.get_running_loop().time()
         if manifests == self._applied:
             if now >= self._retry_at:
@@ -277,6 +294,25 @@ class DevSession:
         if not project.manifests and not self._is_loading():
             self._propose(project)
 
+    async def _follow_connectors(self, project: Project, manifests: Stamps) -> None:
+        """Start the connector host once a manifest names a connector, and follow its policy."""
+        changed, self._searched = manifests != self._searched, manifests
+        named: set[tuple[str, str]] = set()
+        if changed:
+            with contextlib.suppress(ConfigError):  # Applying the manifests reports it.
+                named = connectors_in(load_manifests(project.manifests))
+        if named and self._host is None:
+            # This import is slow, and a project without connectors does not need it.
+            from conveyor_cli.dev.connector_host import ConnectorHost  # noqa: PLC0415
+
+            self._host = ConnectorHost(
+                self._cluster, self._directory, self._services.endpoints, self._policy, self._screen
+            )
+        if self._host is not None:
+            await self._host.follow_policy(revive=changed)
+            self._watch_processes()
+            self._host.report_missing_drivers(named)
+
     def _is_loading(self) -> bool:
         return any(not task.done() for task in self._renewing.values())
 
@@ -287,6 +323,8 @@ class DevSession:
         if self._is_loading():
             return False
         with contextlib.suppress(ControlError):
+            if not await self._host_is_known():
+                return False
             known = [one.service for one in (await self._admin.list("Service")).resources]
             here = str(self._services.endpoints)  # Ignore registrations from the previous run.
             names = {one.description.name for one in known if here in one.endpoint}
@@ -294,6 +332,12 @@ class DevSession:
             served = {name for kind, name in self._services.services if kind != "source.push"}
             return served <= names
         return False
+
+    async def _host_is_known(self) -> bool:
+        if self._host is None or not self._host.process.running:
+            return True
+        sidecars = (await self._admin.list("Sidecar")).resources
+        return any(one.sidecar.HasField("connectors") for one in sidecars)
 
     def _present(self, file: Path) -> Stamps:
         """Return the current stamps of the files that the program used when it was last loaded."""
@@ -357,8 +401,11 @@ class DevSession:
     def _say_output(self) -> None:
         """Print the output that services have written since the last poll."""
         self._spoken |= {one.name for one in self._cluster.processes.values()}
-        services = sorted(self._spoken - {self._router.name, self._sidecar.name})
-        for name, line in self._logs.lines(services):
+        services = self._spoken - {self._router.name, self._sidecar.name}
+        if self._host is not None:
+            services.discard(self._host.process.name)
+            self._host.say_output(self._logs)
+        for name, line in self._logs.lines(sorted(services)):
             self._screen.say(name, shown(line.expandtabs()))
 
     async def _follow_processes(self) -> None:
@@ -370,6 +417,8 @@ class DevSession:
                     raise PortTakenError(_why_ended(process))
                 if process.exit_code is not None:
                     raise ProcessFailedError(_why_ended(process))
+            if self._host is not None and self._host.report_exit():
+                self._watch_processes()
             for file, code in self._services.ended():
                 text = f"exited with code {code}; it restarts when the file changes"
                 self._screen.say(file.name, text, "red")
@@ -377,7 +426,9 @@ class DevSession:
     async def _stop(self) -> None:
         """Stop the sidecar first, so that in-flight records drain while the services still run."""
         await asyncio.to_thread(self._sidecar.stop, DRAIN_S + 5.0)
-        await self._services.stop_all()
+        await asyncio.gather(
+            self._services.stop_all(), *([self._host.stop()] if self._host else ())
+        )
         self._say_output()
         if self._router.running:  # A second Ctrl-C has killed the router.
             with contextlib.suppress(ControlError):
