@@ -7,6 +7,7 @@ Each item is a line of text, so two releases can be compared line by line: `conv
 from __future__ import annotations
 
 import importlib
+import importlib.util
 import tomllib
 from collections.abc import Iterator
 from pathlib import Path
@@ -86,10 +87,26 @@ def _keys(
 
 
 def all_keys() -> Iterator[tuple[str, bool]]:
-    """Yield the keys of every kind."""
+    """Yield the keys of every kind, of every connector and of the policy file."""
     for kind in SCHEMA_KINDS:
         if kind != "Manifest":
             yield from keys(kind)
+    if importlib.util.find_spec("conveyor_connectors"):  # Early releases have no connectors.
+        yield from _connector_keys()
+
+
+def _connector_keys() -> Iterator[tuple[str, bool]]:
+    from conveyor_connectors.catalog import Catalog  # noqa: PLC0415
+    from conveyor_connectors.config_schema import config_schema  # noqa: PLC0415
+    from conveyor_connectors.policy import Policy  # noqa: PLC0415
+
+    catalog = Catalog()
+    models = {
+        f"{kind}:connector/{name}": catalog.load(name, kind) for name, kind in catalog.names()
+    }
+    for name, model in (*models.items(), ("policy", Policy)):
+        schema = config_schema(model)
+        yield from _keys(schema, schema.get("$defs", {}), name, ())
 
 
 def settings_variables() -> Iterator[str]:

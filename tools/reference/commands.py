@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import click
 
 from conveyor_cli.main import cli
+from conveyor_connectors.host.main import main as connector_host
 from conveyor_kubernetes.main import main as kubernetes
 from conveyor_raft.cli.group import cli as raft
 from conveyor_router.main import main as router
@@ -22,6 +23,7 @@ PROGRAMS: dict[str, click.Command] = {
     "conveyor": cli,
     "conveyor-router": router,
     "conveyor-sidecar": sidecar,
+    "conveyor-connectors": connector_host,
     "conveyor-kubernetes": kubernetes,
     "conveyor-raft": raft,
 }

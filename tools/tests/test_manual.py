@@ -14,7 +14,8 @@ import pytest
 import yaml
 from jsonschema import Draft202012Validator
 
-from conveyor_config import RouterSettings, json_schema, load_manifests
+from conveyor_cli.manifests import load_checked
+from conveyor_config import RouterSettings, json_schema
 from conveyor_raft import RaftConfig
 from conveyor_sdk import Context, sink, source
 from conveyor_sdk.testing import run_pipeline, source_of
@@ -61,7 +62,7 @@ def test_every_example_is_a_manifest(name: str, tmp_path: Path) -> None:
     """Each example passes the JSON Schema and loads without warnings."""
     file = tmp_path / "manifest.yaml"
     file.write_text(completed(examples()[name]))
-    assert load_manifests([file]).warnings == ()
+    assert load_checked([file]).warnings == ()
     schema = Draft202012Validator(json_schema())
     for document in yaml.safe_load_all(file.read_text()):
         schema.validate(document)
@@ -160,6 +161,8 @@ def test_the_index_lists_every_page() -> None:
     index = (docs / "README.md").read_text()
     pages = {str(page.relative_to(docs)) for page in docs.glob("**/*.md")} - {"README.md"}
     index += (docs / "reference/python.md").read_text().replace("](python/", "](reference/python/")
+    connectors = (docs / "reference/connectors.md").read_text()
+    index += re.sub(r"\]\((connectors/[^#)]+)#\w+", r"](reference/\1", connectors)
     assert pages <= set(re.findall(r"^\| \[[^|]+\]\(([^)]+)\) \| .+ \|$", index, re.MULTILINE))
     navigation = (ROOT / "zensical.toml").read_text()
     assert pages <= set(re.findall(r'"([^"]+\.md)"', navigation))

@@ -14,6 +14,7 @@ import click
 import pytest
 
 from conveyor_cli.main import cli
+from conveyor_connectors.host.main import main as connector_host
 from conveyor_kubernetes.main import main as kubernetes
 from conveyor_raft.cli.group import cli as raft
 from conveyor_router.main import main as router
@@ -28,6 +29,7 @@ PAGES = [
 ]
 PROGRAMS: dict[str, click.Command] = {
     "conveyor": cli,
+    "conveyor-connectors": connector_host,
     "conveyor-kubernetes": kubernetes,
     "conveyor-raft": raft,
     "conveyor-router": router,
