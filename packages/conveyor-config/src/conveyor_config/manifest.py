@@ -7,7 +7,7 @@ router. `Manifest.place_of` maps the paths in the router's findings back to `fil
 
 import os
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -27,6 +27,7 @@ from conveyor_registry.model import (
 )
 from conveyor_registry.model.pipeline import as_written
 from conveyor_registry.model.problem import Path as DataPath
+from conveyor_registry.model.validate import check_stage_config
 
 FILES_MAX = 1_000
 SUFFIXES = (".yaml", ".yml", ".json")
@@ -100,10 +101,13 @@ def load_manifests(paths: Iterable[Path | str]) -> Manifests:
             except DocumentRefused as error:
                 problems += _located(error.problems, text)
     problems += _duplicates(items)
+    services = {
+        o.document.key: o.document for o in items if isinstance(o.document, ServiceDocument)
+    }
     for item in items:
         found = check_configs(item.document)
         if isinstance(item.document, Pipeline):
-            found += check(item.document)
+            found += [*check(item.document), *_check_stages(item.document, services)]
         problems += _located(found, item.text)
     if any(problem.is_error for problem in problems):
         raise ManifestsRefused(problems)
@@ -113,6 +117,20 @@ def load_manifests(paths: Iterable[Path | str]) -> Manifests:
             f"{len(items):,} documents in total; the limit is {DOCUMENTS_MAX:,} at a time",
         )
     return Manifests(tuple(items), tuple(problems))
+
+
+def _check_stages(
+    pipeline: Pipeline, services: Mapping[DocumentKey, ServiceDocument]
+) -> Iterator[Problem]:
+    """Check the keys that only connectors may use. A document in the cluster may name one."""
+    for index, stage in enumerate(pipeline.stages):
+        document = services.get(DocumentKey(stage.kind, pipeline.namespace, stage.service))
+        for problem in check_stage_config(stage, index, document):
+            if document is None and stage.lookup is None:
+                unless = f"(ignore this if the {stage.kind} {stage.service!r} names a connector)"
+                yield Problem.warning(problem.path, f"{problem.message} {unless}")
+            else:
+                yield problem
 
 
 def _located(problems: Iterable[Problem], text: YamlDocument) -> list[Located]:

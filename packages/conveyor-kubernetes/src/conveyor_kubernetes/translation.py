@@ -69,11 +69,19 @@ def _with_texts(spec: Any) -> Any:
     """Return a copy of a spec with `config` numbers and booleans as strings, as in manifests."""
     spec = copy.deepcopy(spec)
     for stage in (spec or {}).get("stages") or ():
-        config = stage.get("config") or {}
-        for key, value in config.items():
-            if isinstance(value, bool | int | float):
-                config[key] = json.dumps(value)
+        if stage.get("config"):
+            stage["config"] = _texts(stage["config"])
+        if stage.get("match"):
+            stage["match"] = _texts(stage["match"])
     return spec
+
+
+def _texts(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {key: _texts(item) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_texts(item) for item in value]
+    return json.dumps(value) if isinstance(value, bool | int | float) else value
 
 
 def is_ours(resource: admin_pb2.Resource) -> bool:

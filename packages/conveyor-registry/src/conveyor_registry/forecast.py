@@ -3,7 +3,7 @@
 `conveyor plan` uses this to show what an apply or delete would start, stop and move. The prediction
 comes from the real planner. The commands are applied to a copy of the replicated state, and
 `Replanner` runs on the copy until it has nothing left to propose. Every drain and partition
-handover is assumed to complete normally.
+handover is assumed to complete normally, and every connector host to accept its configuration.
 
 The copy is settled before the commands are applied, and that result is the baseline. Changes that
 the planner would have made anyway are therefore not reported.
@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import zip_longest
 from typing import TypeVar
 
@@ -32,6 +32,7 @@ from conveyor_raft.router import (
 )
 from conveyor_raft.router.apply import apply_command
 from conveyor_raft.router.outcome import Moment
+from conveyor_registry.core.assumed_services import assumed_services
 from conveyor_registry.core.changed_ways import keeps_ways
 from conveyor_registry.core.matching import applied_document, parsed_pipeline
 from conveyor_registry.core.observations import Observations
@@ -156,6 +157,8 @@ class Forecast:
         self._replanner = Replanner(apart=apart)
         self._worked_off: set[tuple[str, str, int]] = set()
         """The instances that drained their in-flight records before they were removed."""
+        self._assumed: defaultdict[str, dict[str, None]] = defaultdict(dict)
+        """The connector stages whose services are assumed, by pipeline."""
 
     def after(self, commands: Iterable[RouterCommand]) -> Sequence[PipelineForecast]:
         """Return a forecast for each pipeline that the commands affect, sorted by ID.
@@ -183,9 +186,30 @@ class Forecast:
         for pipeline_id, stage, index in self._worked_off:
             worked_off[pipeline_id].add((stage, index))
         return [
-            _compared(one, before.get(one, _Seen()), self._look(one), worked_off[one])
+            self._with_assumptions(
+                _compared(one, before.get(one, _Seen()), self._look(one), worked_off[one])
+            )
             for one in sorted(concerned)
         ]
+
+    def _with_assumptions(self, found: PipelineForecast) -> PipelineForecast:
+        stages = self._assumed.get(found.pipeline_id)
+        if not stages or found.phase_after is not PipelinePhase.RUNNING:
+            return found
+        note = (
+            f"provided that a connector host accepts the config of {', '.join(map(repr, stages))}"
+        )
+        if not stages.keys().isdisjoint(self._state.pipelines[found.pipeline_id].origins):
+            note += " (a source with another input waits for `conveyor seek`)"
+        return replace(found, reason="; ".join(filter(None, (found.reason, note))))
+
+    def _assume_services(self) -> bool:
+        """Register the services that connector hosts would build. Return whether there are any."""
+        state = self._state
+        for pipeline_id, stage, service in list(assumed_services(state)):
+            self._assumed[pipeline_id][stage] = None
+            state.put(service)
+        return state.commit(state.revision + 1, self._now_ms)
 
     def _apply(self, command: RouterCommand) -> None:
         apply_command(self._state, command, Moment(self._state.revision + 1, self._now_ms))
@@ -203,7 +227,7 @@ class Forecast:
             if commands:
                 continue
             ended = self._ended()
-            if ended == seen:
+            if ended == seen and not self._assume_services():
                 return
             seen = ended
 

@@ -22,6 +22,7 @@ Invariants:
 - A pipeline starts reading once every stage has an instance. If it loses a stage later, it keeps
   running and reports this in its reason. Its other branches continue, and the edge to the missing
   stage applies its slow-consumer policy.
+- A connector stage first gets hosts, which then register its services (`core/hosting`).
 - A push source has no partitions here. Each instance takes the records pushed to its own sidecar,
   under the instance's term, and has no position to commit.
 - A pipeline goes through the phases Pending, Running, Draining and Stopped. It is Completed when

@@ -162,6 +162,7 @@ class Replanner:
                 kind, namespace, name = map(str, key)
                 known.choices.get((kind, namespace), {}).pop(name, None)
                 about.append(topics.service(kind, namespace, name))
+                about.append(topics.document(kind, namespace, name))
         known.concerned.update(keys.get(Table.PIPELINES, ()))
         about += _about_sidecars(known, keys[Table.SIDECARS])
         known.concerned |= _by_services(known, keys[Table.SERVICES])
@@ -248,6 +249,13 @@ def _rests_on(known: _Followed, record: PipelineRecord, steps: PipelineSteps) ->
     namespace = pipeline.namespace
     for stage in pipeline.stages:
         kind, name = stage.kind, stage.service
+        connector = steps.connectors.get(stage.id)
+        if connector is not None:
+            yield topics.sidecars(namespace)
+            yield topics.service(kind, namespace, connector.service)
+        if connector is not None or not steps.is_active:
+            yield topics.document(kind, namespace, name)
+            continue
         yield topics.service(kind, namespace, name)
         document = known.matcher.document(namespace, stage.kind, name)
         if document is None:

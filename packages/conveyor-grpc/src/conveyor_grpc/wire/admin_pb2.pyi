@@ -273,7 +273,8 @@ class DataEffect(_message.Message):
     """Empty if the whole pipeline is affected."""
     kind: _builtins.str
     """For an apply: renamed, state-lost, reread, duplicates, dead-letters or duplicate-pipeline. For
-    a seek: counted-twice, written-again, skipped or state-reset. For a delete: left-behind.
+    a seek: counted-twice, written-again, skipped, new-input or state-reset. For a delete:
+    left-behind.
     """
     message: _builtins.str
     needs_confirmation: _builtins.bool
@@ -1354,6 +1355,8 @@ class StageStatus(_message.Message):
     RECORDS_PER_SECOND_FIELD_NUMBER: _builtins.int
     DATABASE_FIELD_NUMBER: _builtins.int
     RECENT_FIELD_NUMBER: _builtins.int
+    CONNECTOR_SERVICE_FIELD_NUMBER: _builtins.int
+    HOSTS_FIELD_NUMBER: _builtins.int
     stage: _builtins.str
     kind: _builtins.str
     service_name: _builtins.str
@@ -1365,6 +1368,8 @@ class StageStatus(_message.Message):
     """
     database: _builtins.str
     """The database that the instances must use, as in Call. Empty allows any."""
+    connector_service: _builtins.str
+    """For a connector stage that has hosts: the name under which they register its service."""
     @_builtins.property
     def instances(self) -> _containers.RepeatedCompositeFieldContainer[Global___InstanceStatus]: ...
     @_builtins.property
@@ -1374,6 +1379,10 @@ class StageStatus(_message.Message):
     @_builtins.property
     def recent(self) -> Global___RecentCounts:
         """Unset if unknown."""
+
+    @_builtins.property
+    def hosts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The sidecars of those hosts."""
 
     def __init__(
         self,
@@ -1387,10 +1396,12 @@ class StageStatus(_message.Message):
         records_per_second: _builtins.float | None = ...,
         database: _builtins.str = ...,
         recent: Global___RecentCounts | None = ...,
+        connector_service: _builtins.str = ...,
+        hosts: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_records_per_second", b"_records_per_second", "recent", b"recent", "records_per_second", b"records_per_second", "total", b"total"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_records_per_second", b"_records_per_second", "database", b"database", "instances", b"instances", "kind", b"kind", "recent", b"recent", "records_per_second", b"records_per_second", "service_name", b"service_name", "stage", b"stage", "total", b"total", "wanted", b"wanted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_records_per_second", b"_records_per_second", "connector_service", b"connector_service", "database", b"database", "hosts", b"hosts", "instances", b"instances", "kind", b"kind", "recent", b"recent", "records_per_second", b"records_per_second", "service_name", b"service_name", "stage", b"stage", "total", b"total", "wanted", b"wanted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__records_per_second: _TypeAlias = _typing.Literal["records_per_second"]  # noqa: Y015
     _WhichOneofArgType__records_per_second: _TypeAlias = _typing.Literal["_records_per_second", b"_records_per_second"]  # noqa: Y015

@@ -183,7 +183,7 @@ async def _added_states(
     return [
         one
         for stage, instances in found
-        if (stage.stage, stage.service_name) not in known
+        if (stage.stage, stage.connector_service or stage.service_name) not in known
         for one in instances
     ]
 

@@ -331,7 +331,7 @@ def instances_of(
                 sidecars[one.sidecar_id], one, ref, stage.stage, incarnation, stored_as=stored_as
             )
             for one in services
-            if one.description.name == stage.service_name
+            if one.description.name == (stage.connector_service or stage.service_name)
             and one.description.kind == info_pb2.KIND_TRANSFORM
             and one.namespace == ref.namespace
             and one.sidecar_id in sidecars

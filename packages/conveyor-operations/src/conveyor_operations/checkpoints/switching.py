@@ -51,7 +51,7 @@ def is_pushed(
 ) -> bool:
     """Return whether a pipeline has a push source. For a paused pipeline, pass `services`."""
     sources = [one for one in status.stages if one.kind == "Source"]
-    names = {one.service_name for one in sources}
+    names = {one.connector_service or one.service_name for one in sources}
     return any(one.push and one.name in names for one in services) or any(
         one.instance.capabilities.push for stage in sources for one in stage.instances
     )

@@ -224,7 +224,8 @@ async def redrive_request(
         for found in (await client.list("Service", namespace=namespace)).resources:
             endpoint = endpoints.get(found.service.sidecar_id)
             for stage in unassigned:
-                if endpoint and found.service.description.name == stage.service_name:
+                service = stage.connector_service or stage.service_name
+                if endpoint and found.service.description.name == service:
                     request.instances.add(stage=stage.stage, sidecar_endpoint=endpoint)
     return request
 

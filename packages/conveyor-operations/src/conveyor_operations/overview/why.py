@@ -11,6 +11,7 @@ above causes that only slow the pipeline (retries, slow calls, a busy stage), wh
 silent sidecar ranks above both, because the figures of its stages are stale.
 """
 
+import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 
@@ -48,7 +49,10 @@ WAITS_FOR_SECRET = ("waits for ${env:", "waits for ${file:")
 WAITS_FOR_TABLES = "waits for a service that accepts tables"
 """The error with which a sidecar reports that it holds tables which its service cannot read."""
 LEAVES_OUT = " leaves out "
-"""The phrase with which routers report instances excluded for having a different database."""
+"""The phrase with which routers report instances excluded for their database, input or config."""
+OTHER_INPUT = "its positions belong to another input"
+"""The phrase with which routers report a source that waits for a seek."""
+_NEXT_STAGE = re.compile(r"; (?=stage ')")
 
 
 @dataclass(frozen=True, slots=True)
@@ -380,6 +384,12 @@ def backlog_sentence(edge: EdgeAccount) -> str:
 
 
 def _unassigned(stage: StageStatus, reason: str) -> Cause:
+    parts = _NEXT_STAGE.split(reason)
+    own = next((one for one in parts if one.startswith(f"stage {stage.stage!r} ")), "")
+    if own and (stage.hosts or "connector host" in own or OTHER_INPUT in own):
+        cause = own.removeprefix(f"stage {stage.stage!r} ").removeprefix("waits: ")
+        cause = f"it {cause}" if cause.startswith(("is ", "waits ")) else cause
+        return Cause(stage.stage, f"stage {stage.stage} cannot run: {cause}", blocks=True)
     return Cause(
         stage.stage,
         f"stage {stage.stage} has no instance: no {stage.kind} {stage.service_name} is available",

@@ -24,6 +24,7 @@ class EffectKind(StrEnum):
     COUNTED_TWICE = "counted-twice"
     WRITTEN_AGAIN = "written-again"
     SKIPPED = "skipped"
+    NEW_INPUT = "new-input"
     STATE_RESET = "state-reset"
     LEFT_BEHIND = "left-behind"
 
@@ -56,7 +57,7 @@ def keeps_state(matcher: Matcher, record: PipelineRecord, stage: Stage) -> bool 
 
 def is_transactional(matcher: Matcher, record: PipelineRecord, stage: Stage) -> bool | None:
     """Return whether a stage's service has a database, or None if it is not registered."""
-    candidates = matcher.candidates(record.pipeline_id.partition("/")[0], stage)
+    candidates = matcher.candidates_in(record, stage)
     return any(one.service.transactional for one in candidates) if candidates else None
 
 

@@ -1,12 +1,13 @@
 """The end of input: flush stateful stages after all their sources have finished.
 
 A windowed transform learns the watermark from incoming records, so nothing would close its last
-windows. Such a service declares `bounded` to be notified of the end of input. Each of its instances
-then gets an *end partition*, which has an owner, a term and a position like a source partition. It
-is recorded as soon as the instance is assigned, so the pipeline knows that output is pending even
-if all its services crash. It is granted to the instance once all upstream sources and end
-partitions have finished. The sidecar then calls the service, and commits the end when all resulting
-records are acknowledged.
+windows. Such a service declares `bounded` to be notified of the end of input, and a sink that must
+close its last file declares `hears_of_end`. Each instance of these services gets an *end
+partition*, which has an owner, a term and a position like a source partition. It is recorded as
+soon as the instance is assigned, so the pipeline knows that output is pending even if all its
+services crash. It is granted to the instance once all upstream sources and end partitions have
+finished. The sidecar then calls the service, and commits the end when all resulting records are
+acknowledged.
 
 If an instance disappears, its end partition moves to another one, because responses in flight are
 identified by the partition's name. A departing instance first completes what it has started. If a
@@ -17,7 +18,8 @@ reread after a seek, their output is produced again, and every end partition is 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
+from operator import attrgetter
 
 from conveyor_raft.router import (
     PartitionOwner,
@@ -28,10 +30,16 @@ from conveyor_raft.router import (
 )
 from conveyor_raft.router.commands import SingleCommand
 from conveyor_registry.core.entries import lists
+from conveyor_registry.core.matching import Candidate
 from conveyor_registry.core.sources import Chosen
 from conveyor_registry.core.tick_partitions import is_tick_partition
 from conveyor_registry.model import Graph, Pipeline
 from conveyor_registry.model.service_kind import ServiceKind
+
+_HEARS: Mapping[ServiceKind, Callable[[Candidate], bool]] = {
+    ServiceKind.TRANSFORM: attrgetter("service.bounded"),
+    ServiceKind.SINK: attrgetter("service.hears_of_end"),
+}
 
 
 class EndsOfInput:
@@ -67,11 +75,11 @@ class EndsOfInput:
         """The end partitions, by stage and name."""
         self._finished: set[tuple[str, str]] = set()
         for stage in pipeline.stages:
-            if stage.kind is ServiceKind.TRANSFORM:
-                self._look_at(stage.id, placement[stage.id])
+            if stage.kind in _HEARS:
+                self._look_at(stage.id, placement[stage.id], _HEARS[stage.kind])
 
-    def _look_at(self, stage: str, chosen: Chosen) -> None:
-        askable = {index: one for index, one in chosen.items() if one.service.bounded}
+    def _look_at(self, stage: str, chosen: Chosen, hears: Callable[[Candidate], bool]) -> None:
+        askable = {index: one for index, one in chosen.items() if hears(one)}
         recorded = self._state.partitions_of(self._pipeline_id, stage)
         rows = {row.partition: row for row in recorded if row.partition.isdecimal()}
         if not askable and (chosen or not rows):

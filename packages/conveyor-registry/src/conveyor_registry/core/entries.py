@@ -24,7 +24,7 @@ _COMMAND_BYTES = 512
 """The estimated JSON overhead of one command, including its IDs."""
 
 T = TypeVar("T")
-Listed = TypeVar("Listed", PartitionSlot, StageSlot, str)
+Listed = TypeVar("Listed", PartitionSlot, PartitionSeek, StageSlot, str)
 
 
 def lists(items: Sequence[Listed]) -> list[tuple[Listed, ...]]:

@@ -230,7 +230,7 @@ class PipelineChange:
         yield DataEffect(old.id, EffectKind.STATE_LOST, message, remedy)
 
     def _databases(self, stage: Stage) -> set[str]:
-        candidates = self._matcher.candidates(self._after.namespace, stage)
+        candidates = self._matcher.candidates_in(self._record, stage)
         return {one.service.database for one in candidates}
 
     def _successor(self, stage: Stage) -> Stage | None:

@@ -23,6 +23,7 @@ from conveyor_raft.router.commands import SingleCommand
 from conveyor_registry.core.ends_of_input import EndsOfInput
 from conveyor_registry.core.entries import lists
 from conveyor_registry.core.handover import HandOver, surplus_of
+from conveyor_registry.core.hosting import PipelineHosts
 from conveyor_registry.core.load import Load
 from conveyor_registry.core.matching import (
     PARSED_MAX,
@@ -36,8 +37,17 @@ from conveyor_registry.core.placement import place
 from conveyor_registry.core.reasons import pointed_out, why_missing, why_short
 from conveyor_registry.core.sources import SourcePartitions
 from conveyor_registry.core.stage_databases import databases_of, databases_seen, recording
+from conveyor_registry.core.stage_needs import unmet_needs
+from conveyor_registry.core.stage_origins import StageOrigin, origins_of
 from conveyor_registry.core.tick_partitions import tick_commands
-from conveyor_registry.model import DocumentRefused, Pipeline, Severity, Stage, document_of
+from conveyor_registry.model import (
+    DocumentRefused,
+    Pipeline,
+    Severity,
+    Stage,
+    StageConnector,
+    document_of,
+)
 from conveyor_registry.model.policies import Delivery
 from conveyor_registry.model.service_kind import ServiceKind
 from conveyor_registry.model.short_pause import seconds_of, switched
@@ -58,7 +68,9 @@ class PipelineSteps:
     """Builds the commands for one pipeline.
 
     Attributes:
-        pipeline: The parsed document, or None if it was not needed or is unreadable.
+        pipeline: The parsed document, or None if it is being deleted or is unreadable.
+        is_active: Whether its stages were placed, so that the plan depends on their services.
+        connectors: The connector of each stage that has one.
         lacks: The stage that the pipeline is waiting for, if any.
         meant: The registered service name that is suggested for that stage.
         surplus: The instances that exceed their stage's parallelism.
@@ -85,7 +97,10 @@ class PipelineSteps:
         self._leaving: dict[str, dict[int, ServiceKey]] = {}
         """The instances that are draining before their removal, by stage."""
         self._commands: list[SingleCommand] = []
+        self._unreadable = ""
         self.pipeline: Pipeline | None = None
+        self.is_active = False
+        self.connectors: Mapping[str, StageConnector] = {}
         self.lacks: Stage | None = None
         self.meant = ""
         self.surplus: Sequence[InstanceAssignment] = ()
@@ -93,6 +108,7 @@ class PipelineSteps:
     def plan(self, seen: Observations, now_ms: int) -> Sequence[SingleCommand]:
         """Return the commands to propose, in order."""
         record = self._record
+        hosts = None if record.deleting else self._host()
         pause_ends_ms = _pause_ends_ms(record)
         if pause_ends_ms is not None and pause_ends_ms <= now_ms:
             self._commands.append(_resumed(record))
@@ -102,8 +118,11 @@ class PipelineSteps:
             record.phase is PipelinePhase.COMPLETED and record.pipeline_id not in seen.redriven
         ):
             self._revoke_all()
+        elif self.pipeline is not None and hosts is not None:
+            self._run(self.pipeline, hosts, seen)
         else:
-            self._run(seen)
+            reason = f"this release cannot read the document: {self._unreadable}"
+            self._phase(PipelinePhase.PENDING, reason)
         return self._commands
 
     @property
@@ -120,26 +139,38 @@ class PipelineSteps:
         ends = {one + drain_max_ms for one in since} | {_pause_ends_ms(self._record)}
         return min((one for one in ends if one is not None and one > now_ms), default=None)
 
+    def _host(self) -> PipelineHosts | None:
+        """Parse the document, and choose the hosts of its connector stages."""
+        try:
+            self.pipeline = parsed_pipeline(self._record.manifest)
+        except DocumentRefused as error:
+            self._unreadable = str(error)
+            return None
+        hosts = PipelineHosts(self._state, self._record, self.pipeline, self._matcher, self._load)
+        self.connectors = {stage: one.connector for stage, one in hosts.stages.items()}
+        self._commands += hosts.commands()
+        return hosts
+
     # Enabled pipelines
 
-    def _run(self, seen: Observations) -> None:
+    def _run(self, pipeline: Pipeline, hosts: PipelineHosts, seen: Observations) -> None:
         """Place the stages, assign the partitions, and record the phase."""
-        try:
-            pipeline = self.pipeline = parsed_pipeline(self._record.manifest)
-        except DocumentRefused as error:
-            self._phase(PipelinePhase.PENDING, f"this release cannot read the document: {error}")
-            return
-        wrong = self._errors(pipeline)
+        self.is_active = True
         sources = self._sources(pipeline)
-        candidates = {
-            stage.id: self._matcher.candidates(pipeline.namespace, stage)
-            for stage in pipeline.stages
-        }
+        candidates = {stage.id: hosts.candidates(stage) for stage in pipeline.stages}
+        wrong = "; ".join((*self._errors(pipeline), *unmet_needs(pipeline, candidates)))
+        origins = origins_of(self._state, self._record, {one: candidates[one] for one in sources})
         databases = databases_of(self._state, self._record, pipeline, candidates)
-        candidates |= {stage: one.admitted for stage, one in databases.items()}
-        left_out = {stage: one.reason for stage, one in databases.items() if one.reason}
+        candidates |= {stage: one.admitted for stage, one in (origins | databases).items()}
+        filters = (*hosts.stages.items(), *origins.items(), *databases.items())
+        left_out = {stage: reason for stage, one in filters if (reason := one.reason)}
         placement = self._place(pipeline, candidates, sources)
-        read = [stage for stage, parts in sources.items() if parts.completed(placement[stage])]
+        read = [
+            stage
+            for stage, parts in sources.items()
+            if parts.completed(placement[stage])
+            and _has_same_input(placement[stage], origins.get(stage), stage in hosts.stages)
+        ]
         missing = [one for one in pipeline.stages if not placement[one.id] and one.id not in read]
         goes_on = self._record.phase is PipelinePhase.RUNNING and any(placement.values())
         ready = not wrong and (not missing or goes_on)
@@ -155,6 +186,7 @@ class PipelineSteps:
             names = {stage: one.name for stage, one in databases.items()}
             names |= databases_seen(self._record, pipeline, placement)
             self._commands += recording(self._record, names)
+            self._commands += [command for one in origins.values() for command in one.commands()]
         self._assign_stages(placement)
         for stage, parts in sources.items():
             self._commands += parts.commands(placement[stage], ready=ready)
@@ -164,19 +196,11 @@ class PipelineSteps:
         if wrong:
             self._phase(PipelinePhase.PENDING, wrong)
         elif missing:
-            self.lacks = missing[0]
-            reason = why_missing(
-                self._matcher,
-                pipeline,
-                self.lacks,
-                candidates[self.lacks.id],
-                self._record.reason,
-            )
-            if self.lacks.id in left_out and not candidates[self.lacks.id]:
-                reason = left_out.pop(self.lacks.id)
-            self.meant = pointed_out(reason)
-            if not self.meant:
-                reason = "; ".join([reason, *left_out.values()])
+            starting = {o for o, one in hosts.stages.items() if not (one.problem or one.candidates)}
+            if lacking := [one for one in missing if one.id not in starting]:
+                missing = lacking
+                left_out = {stage: one for stage, one in left_out.items() if stage not in starting}
+            reason = self._why_missing(pipeline, missing[0], candidates[missing[0].id], left_out)
             self._phase(PipelinePhase.RUNNING if goes_on else PipelinePhase.PENDING, reason)
         else:
             remark = seen.remarks.get(self._record.pipeline_id, "")
@@ -184,7 +208,23 @@ class PipelineSteps:
             reasons = filter(None, (remark, shortage, *left_out.values()))
             self._phase(PipelinePhase.RUNNING, "; ".join(reasons))
 
-    def _errors(self, pipeline: Pipeline) -> str:
+    def _why_missing(
+        self,
+        pipeline: Pipeline,
+        stage: Stage,
+        candidates: Sequence[Candidate],
+        left_out: dict[str, str],
+    ) -> str:
+        """Return why a stage has no instance, followed by the exclusions of other stages."""
+        self.lacks = stage
+        if stage.id in left_out and not candidates:
+            reason = left_out.pop(stage.id)
+        else:
+            reason = why_missing(self._matcher, pipeline, stage, candidates, self._record.reason)
+            self.meant = pointed_out(reason)
+        return reason if self.meant else "; ".join([reason, *left_out.values()])
+
+    def _errors(self, pipeline: Pipeline) -> tuple[str, ...]:
         wrong = errors_of(self._record.manifest)
         if pipeline.delivery is not Delivery.AT_LEAST_ONCE:
             documents = [
@@ -195,7 +235,7 @@ class PipelineSteps:
                 pipeline, self._matcher.offers(pipeline), filter(None, documents)
             )
             wrong += tuple(one.message for one in broken)
-        return "; ".join(wrong)
+        return wrong
 
     def _sources(self, pipeline: Pipeline) -> dict[str, SourcePartitions]:
         of = self._record.pipeline_id
@@ -319,6 +359,16 @@ def errors_of(manifest: bytes) -> tuple[str, ...]:
     """Return the errors of a parseable document that do not depend on cluster state."""
     problems = check_meaning(parsed_pipeline(manifest))
     return tuple(one.message for one in problems if one.severity is Severity.ERROR)
+
+
+def _has_same_input(
+    chosen: Mapping[int, Candidate], origin: StageOrigin | None, is_connector: bool
+) -> bool:
+    """Return whether a source that has finished is known to have no other input now."""
+    if origin is None and not is_connector:
+        return True
+    is_described = any(not one.service.no_partitions for one in chosen.values())
+    return is_described and not (origin and origin.restarts)
 
 
 def _pause_ends_ms(record: PipelineRecord) -> int | None:

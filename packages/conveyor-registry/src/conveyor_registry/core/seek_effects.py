@@ -18,6 +18,7 @@ class SeekEffects:
         record: The pipeline.
         source: The source stage.
         seeks: The new positions of its partitions.
+        origin: The new input that the source adopts, if any. None of its records was read before.
 
     Attributes:
         stateful: The downstream transforms that keep state or may do so. The value tells whether
@@ -30,7 +31,9 @@ class SeekEffects:
         record: PipelineRecord,
         source: str,
         seeks: Sequence[PartitionSeek],
+        origin: str = "",
     ) -> None:
+        self._origin = origin
         self._state = state
         self._of = record.pipeline_id
         self._source = source
@@ -48,7 +51,14 @@ class SeekEffects:
 
     def effects(self, *, reset_state: bool) -> Iterator[DataEffect]:
         """Yield the effects on the source and on each downstream stage."""
-        moves = [self._move(seek) for seek in self._seeks]
+        moves = [] if self._origin else [self._move(seek) for seek in self._seeks]
+        if self._origin:
+            yield DataEffect(
+                self._source,
+                EffectKind.NEW_INPUT,
+                f"source {self._source!r} drops the positions of its previous input, and reads"
+                f" {self._origin}; records that both inputs have are written again",
+            )
         if skipped := sum(move for move in moves if move is not None and move > 0):
             message = f"source {self._source!r} skips {counted(skipped, 'offset')}"
             yield DataEffect(self._source, EffectKind.SKIPPED, message)

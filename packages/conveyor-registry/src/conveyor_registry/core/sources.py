@@ -58,8 +58,14 @@ class SourcePartitions:
 
     def completed(self, chosen: Chosen) -> bool:
         """Return whether all partitions are bounded and have been read to the end."""
-        rows = self._rows
-        if not rows or len(self._finished) < len(rows) or not all(row.bounded for row in rows):
+        rows, finished = self._rows, self._finished
+        if not finished:
+            return False
+        if any(one.service.origin for one in chosen.values()):
+            # The partitions of a previous origin were reset, and no instance offers them.
+            offered = Offers(chosen).by_name
+            rows = [o for o in rows if o.partition in offered or o.owned or not o.replay_term]
+        if not rows or not all(row.bounded and row.partition in finished for row in rows):
             return False
         return Offers(chosen).by_name.keys() <= self._finished
 

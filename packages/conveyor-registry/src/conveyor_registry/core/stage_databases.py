@@ -237,7 +237,7 @@ def databases_given_up(
     sources = {one.id for one in pipeline.stages if one.kind is ServiceKind.SOURCE}
     begun = {stage for (stage, _), has_moved in places.items() if has_moved} & sources
     for stage in map(pipeline.stage, names.keys() & graph.descendants([source])):
-        candidates = matcher.candidates(pipeline.namespace, stage)
+        candidates = matcher.candidates_in(record, stage)
         registered = {name_of(one.service.database) for one in candidates}
         if restored and stage.kind is ServiceKind.TRANSFORM:
             # Among several databases, a restore has written into the stage's own.

@@ -8,7 +8,13 @@ from __future__ import annotations
 import json
 from collections.abc import Collection, Iterator, Mapping
 
-from conveyor_raft.router import PartitionSeek, PipelineRecord, RouterCommand, RouterState
+from conveyor_raft.router import (
+    PartitionSeek,
+    PipelineRecord,
+    RouterCommand,
+    RouterState,
+    SidecarRecord,
+)
 from conveyor_raft.router.commands import SingleCommand
 from conveyor_registry.core.matching import parsed_pipeline
 from conveyor_registry.core.stage_databases import recording, seen_key
@@ -16,7 +22,7 @@ from conveyor_registry.model import DocumentRefused, Pipeline, ServiceKind
 from conveyor_registry.model.storage_ids import after_reset, storage_id, unused
 
 _EARLIER_RELEASES = ("0.1.", "0.2.")
-"""Versions of sidecars that ignore storage IDs."""
+"""Versions of sidecars that know neither storage IDs nor connectors."""
 _NAMED_MAX = 3
 
 
@@ -88,16 +94,20 @@ def storage_commands(
             storage_ids=changed,
             renames={old: new for new, old in renames.items()},
         )
-    if renames:
-        yield from recording(record, _renamed_databases(record, renames))
+    # A connector's state file is named after its storage ID, so a reset gives it a new database.
+    kept = {
+        k: one for k, one in record.databases.items() if k not in resets or k not in record.hosts
+    }
+    if renames or kept != record.databases:
+        yield from recording(record, _renamed_databases(kept, renames))
 
 
-def _renamed_databases(record: PipelineRecord, renames: Mapping[str, str]) -> dict[str, str]:
+def _renamed_databases(databases: Mapping[str, str], renames: Mapping[str, str]) -> dict[str, str]:
     keys = {**renames, **{seen_key(new): seen_key(old) for new, old in renames.items()}}
     return {
-        **record.databases,
+        **databases,
         **dict.fromkeys(keys.values(), ""),
-        **{new: record.databases.get(old, "") for new, old in keys.items()},
+        **{new: databases.get(old, "") for new, old in keys.items()},
     }
 
 
@@ -128,12 +138,17 @@ def manifest_for_sidecars(record: PipelineRecord) -> bytes:
     return json.dumps(document, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode()
 
 
+def is_outdated(sidecar: SidecarRecord) -> bool:
+    """Return whether a sidecar runs a release before 0.3.0."""
+    return sidecar.version.startswith(_EARLIER_RELEASES)
+
+
 def outdated_sidecars(state: RouterState, namespace: str) -> str:
     """Return why stages in a namespace cannot be renamed or reset yet, or `""`."""
     old = sorted(
         one.sidecar_id
         for one in state.sidecars.values()
-        if one.namespace == namespace and one.version.startswith(_EARLIER_RELEASES)
+        if one.namespace == namespace and is_outdated(one)
     )
     if not old:
         return ""

@@ -134,15 +134,14 @@ class SidecarTable:
 
 
 def table_for(state: RouterState, sidecar_id: str) -> SidecarTable:
-    """Return a sidecar's table, which is empty if it is unregistered or has no work."""
+    """Return a sidecar's table, which is empty if it has no work."""
     sidecar = state.sidecars.get(sidecar_id)
     ids = {row.pipeline_id for row in state.instances_on(sidecar_id)}
-    if sidecar is not None and sidecar.host is not None:
-        ids.update(
-            record.pipeline_id
-            for record in state.pipelines.values()
-            if any(sidecar_id in hosts for hosts in record.hosts.values())
-        )
+    ids.update(
+        record.pipeline_id
+        for record in state.pipelines.values()
+        if record.hosts and any(sidecar_id in hosts for hosts in record.hosts.values())
+    )
     return SidecarTable(
         sidecar_id=sidecar_id,
         boot_id="" if sidecar is None else sidecar.boot_id,

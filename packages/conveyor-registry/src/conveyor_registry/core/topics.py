@@ -23,6 +23,11 @@ def service(kind: str, namespace: str, name: str) -> Topic:
     return ("service", kind, namespace, name)
 
 
+def document(kind: str, namespace: str, name: str) -> Topic:
+    """Return the topic of a service document alone, which may name a connector."""
+    return ("document", kind, namespace, name)
+
+
 def runs(service_id: str) -> Topic:
     """Return the topic of a registered service that runs an instance."""
     return ("runs", service_id)
@@ -34,7 +39,7 @@ def beside(sidecar_id: str) -> Topic:
 
 
 def sidecars(namespace: str) -> Topic:
-    """Return the topic of all sidecars of a namespace, which can call static endpoints."""
+    """Return the topic of all sidecars of a namespace, for static endpoints and connectors."""
     return ("sidecars", namespace)
 
 

@@ -41,6 +41,7 @@ from conveyor_raft.router.commands import Batch
 from conveyor_registry import Matcher, model
 from conveyor_registry.core import changed_ways
 from conveyor_registry.core.data_effects import left_behind
+from conveyor_registry.core.matching import applied_document
 from conveyor_registry.core.pipeline_change import DuplicatePipelines, PipelineChange
 from conveyor_registry.core.quotas import Quotas
 from conveyor_registry.core.stage_storage import outdated_sidecars
@@ -474,16 +475,19 @@ def _fill_phases(candidates: Sequence[_Candidate], state: RouterState) -> None:
 
 def _users_of(state: RouterState, kind: str, namespace: str, name: str) -> list[Problem]:
     """Return a warning for each pipeline that refers to a service document."""
-    found = []
+    found, then = [], "will continue with the service's own description"
+    if kind != "Namespace" and (
+        (document := applied_document(state.manifests, namespace, model.ServiceKind(kind), name))
+        and document.spec.connector
+    ):
+        then = "will wait, because only this document names its connector"
     for record in state.pipelines.values():
         if not record.pipeline_id.startswith(f"{namespace}/"):
             continue
         pipeline = model.Pipeline.parse(record.manifest)
         if any(stage.kind.value == kind and stage.service == name for stage in pipeline.stages):
             problem = model.Problem.warning(
-                (),
-                f"pipeline {record.pipeline_id} refers to it and will continue with the service's "
-                "own description",
+                (), f"pipeline {record.pipeline_id} refers to it and {then}"
             )
             found.append(problem_message(problem, f"{kind} {namespace}/{name}"))
     return found

@@ -23,6 +23,7 @@ from conveyor_raft.router import (
 )
 from conveyor_registry import Matcher, instances_of, model, parsed_pipeline
 from conveyor_registry.core.tick_partitions import is_tick_partition
+from conveyor_registry.model.connectors import service_name
 from conveyor_router.control_plane import IMBALANCE_SHOWN_MS, ControlPlane
 from conveyor_router.operators.apply import service_names
 from conveyor_router.operators.resources import pipeline_resource, summary_message
@@ -132,7 +133,11 @@ class PipelineStatuses:
                     stage=stage.id,
                     kind=stage.kind.value,
                     service_name=stage.service,
-                    wanted=stage.parallelism or 0,
+                    connector_service=(
+                        service_name(pipeline_id, stage.id) if stage.id in record.hosts else ""
+                    ),
+                    hosts=record.hosts.get(stage.id, ()),
+                    wanted=stage.parallelism or int(stage.id in record.hosts),
                     database=record.databases.get(stage.id, ""),
                     total=plane.counters.total(pipeline_id, stage.id),
                     records_per_second=(

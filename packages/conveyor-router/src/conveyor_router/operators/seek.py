@@ -6,6 +6,9 @@ nor a late commit can overwrite them.
 
 The same batch clears the end of input for the downstream stages, and lets stages that need nothing
 from a lost database switch to a new one. With `reset_state`, it also empties downstream state.
+
+If the source now reads another input, the seek adopts that origin, and the partitions that it does
+not name start from the beginning. The positions of a checkpoint adopt no origin.
 """
 
 from __future__ import annotations
@@ -28,6 +31,7 @@ from conveyor_registry import instances_of, model
 from conveyor_registry.core.ends_of_input import ends_taken_back
 from conveyor_registry.core.seek_effects import SeekEffects
 from conveyor_registry.core.stage_databases import databases_given_up
+from conveyor_registry.core.stage_origins import awaited_origin
 from conveyor_registry.core.stage_storage import storage_ids_in_use
 from conveyor_router.control_plane import ControlPlane
 from conveyor_router.operators.reset_state import reset_commands
@@ -65,7 +69,12 @@ async def seek(plane: ControlPlane, request: wire.SeekRequest) -> wire.SeekRespo
             f"stage {stage!r} has {len(chosen)} partitions, but a position applies to only one; "
             f"choose one of: {', '.join(one.partition for one in chosen[:10])}"
         )
-    outcome = SeekEffects(state, record, stage, seeks)
+    origin = "" if request.positions else awaited_origin(state, record, stage)
+    if origin:
+        known = {one.partition for one in state.partitions_of(pipeline_id, stage)}
+        others = known - {one.partition for one in seeks}
+        seeks += [PartitionSeek(partition=name) for name in sorted(others)]
+    outcome = SeekEffects(state, record, stage, seeks, origin)
     effects = effect_messages(outcome.effects(reset_state=request.reset_state))
     resets = reset_commands(state, record, outcome.stateful) if request.reset_state else ()
     if not request.dry_run:
@@ -77,6 +86,11 @@ async def seek(plane: ControlPlane, request: wire.SeekRequest) -> wire.SeekRespo
             *ends_taken_back(state, pipeline_id, pipeline, stage),
             *databases_given_up(state, record, stage, seeks, restored=bool(request.positions)),
             *resets,
+            *(
+                [RouterCommand.SetStageOrigins(pipeline_id=pipeline_id, origins={stage: origin})]
+                if origin
+                else ()
+            ),
         )
         await plane.propose(RouterCommand.Batch(commands=(*also, read_on)) if also else read_on)
         state = await plane.leader_state()

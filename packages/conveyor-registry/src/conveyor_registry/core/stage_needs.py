@@ -1,0 +1,56 @@
+"""Check what a stage's service requires of the rest of its pipeline.
+
+Without the order or the stable offsets that it asks for, a service would give a wrong result
+without any error. The pipeline is Pending instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from operator import attrgetter
+
+from conveyor_registry.core.matching import Candidate
+from conveyor_registry.model import Graph, Order, Pipeline, ServiceKind, Stage
+
+_needs_order = attrgetter("service.needs_order")
+_needs_stable_offsets = attrgetter("service.needs_stable_offsets")
+
+
+def unmet_needs(pipeline: Pipeline, candidates: Mapping[str, Sequence[Candidate]]) -> Iterator[str]:
+    """Yield a reason, with its remedy, for each requirement that the pipeline does not meet."""
+    for stage in pipeline.stages:
+        if any(map(_needs_order, candidates[stage.id])):
+            yield from _unordered(pipeline, stage)
+        if any(map(_needs_stable_offsets, candidates[stage.id])):
+            yield from _unstable(pipeline, stage, candidates)
+
+
+def _unordered(pipeline: Pipeline, stage: Stage) -> Iterator[str]:
+    """Check the edges downstream of a source, or upstream of any other stage."""
+    graph = Graph.of(pipeline)
+    reach = graph.descendants if stage.kind is ServiceKind.SOURCE else graph.ancestors
+    way = {stage.id, *reach([stage.id])}
+    unordered = [
+        edge.id
+        for edge in pipeline.edges
+        if edge.order is Order.NONE and edge.from_stage in way and edge.to_stage in way
+    ]
+    if unordered:
+        yield (
+            f"stage {stage.id!r} waits: it needs the records of each key in order. Set `order: key`"
+            f" or `order: partition` under `edges` for {', '.join(unordered)}"
+        )
+
+
+def _unstable(
+    pipeline: Pipeline, stage: Stage, candidates: Mapping[str, Sequence[Candidate]]
+) -> Iterator[str]:
+    upstream = Graph.of(pipeline).ancestors([stage.id]) - {stage.id}
+    for source in pipeline.stages:
+        is_feeding = source.kind is ServiceKind.SOURCE and source.id in upstream
+        if is_feeding and not all(one.service.stable_offsets for one in candidates[source.id]):
+            yield (
+                f"stage {stage.id!r} waits: it needs stable offsets to recognize replayed records,"
+                f" and source {source.id!r} has none. Use a source with stable offsets, or remove"
+                " the stage and let the sink ignore duplicates"
+            )

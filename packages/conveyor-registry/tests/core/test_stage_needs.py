@@ -1,0 +1,52 @@
+"""A pipeline waits unless it gives its services the order and offsets that they need."""
+
+from __future__ import annotations
+
+import pytest
+
+from conveyor_raft.router import PipelinePhase
+
+
+def branches(**orders: str) -> dict:
+    """Return a spec in which `src` feeds `out` through `mid`, and `log` directly."""
+    kinds = {"src": "source", "mid": "transform", "out": "sink", "log": "sink"}
+    ways = [("src", "mid"), ("mid", "out"), ("src", "log")]
+    return {
+        "stages": [{"id": name, kind: name} for name, kind in kinds.items()],
+        "edges": [{"from": a, "to": b, "order": orders.get(b, "none")} for a, b in ways],
+    }
+
+
+@pytest.mark.parametrize(
+    ("needy", "orders", "unordered"),
+    [
+        ("sink:out", {"out": "key"}, "src->mid"),
+        ("sink:out", {"mid": "partition", "out": "key"}, ""),
+        ("source:src", {"mid": "key"}, "mid->out, src->log"),
+        ("source:src", {"mid": "key", "out": "key", "log": "partition"}, ""),
+    ],
+)
+def test_every_edge_on_the_way_must_be_ordered(
+    world, needy: str, orders: dict, unordered: str
+) -> None:
+    world.sidecar("a", *sorted({"source:src", "transform:mid", "sink:out", "sink:log"} - {needy}))
+    world.sidecar("b", needy, needs_order=True)
+    world.pipeline(**branches(**orders))
+    world.settle()
+    phase, reason = world.phase()
+    assert phase is (PipelinePhase.PENDING if unordered else PipelinePhase.RUNNING)
+    assert reason.rpartition(" for ")[2] == unordered
+    assert bool(world.readers()) is not bool(unordered)
+
+
+def test_a_running_pipeline_stops_when_its_source_loses_stable_offsets(world) -> None:
+    world.sidecar("a", "source:src", stable_offsets=True)
+    world.sidecar("b", "sink:out", needs_stable_offsets=True)
+    world.pipeline(source="src", sink="out")
+    world.settle()
+    assert world.phase() == (PipelinePhase.RUNNING, "")
+    world.sidecar("a", "source:src")
+    world.settle()
+    assert world.phase()[0] is PipelinePhase.PENDING
+    assert "needs stable offsets" in world.phase()[1]
+    assert "source 'src' has none" in world.phase()[1]
