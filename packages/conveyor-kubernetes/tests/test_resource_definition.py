@@ -75,8 +75,10 @@ def test_numbers_and_flags_in_config_are_texts() -> None:
     Draft202012Validator(SCHEMA).validate(written)
     texts = {"currency": "EUR", "rate": "1.17", "tries": "3", "strict": "true"}
     assert document_of(written).stages[0].config == texts
-    with pytest.raises(DocumentRefused, match=r"config\.rates"):
-        document_of(with_config(rates=[1]))
+    nested = document_of(with_config(steps=[{"mask": {"keepLast": 4, "hash": False}}]))
+    assert nested.stages[0].config == {"steps": [{"mask": {"keepLast": "4", "hash": "false"}}]}
+    with pytest.raises(DocumentRefused, match=r"config\.rates\[0\]"):
+        document_of(with_config(rates=[None]))
 
 
 @pytest.mark.parametrize(

@@ -397,3 +397,20 @@ def test_a_stage_is_not_blamed_for_records_that_are_outstanding_downstream() -> 
 
 def test_a_trickle_does_not_read_as_zero() -> None:
     assert explain(status_of(rate=0.033)).evidence == ("0.03 records per second come from read",)
+
+
+@pytest.mark.parametrize(
+    ("said", "cause"),
+    [
+        ("waits: connector host h cannot run its config: a; b", "connector host h cannot run"),
+        ("is starting on connector host h", "it is starting on connector host h"),
+        ("waits: its positions belong to another input. Seek", "its positions belong to"),
+    ],
+)
+def test_a_stage_without_instances_has_the_routers_reason(said: str, cause: str) -> None:
+    status = status_of(reason=f"stage 'parse' runs 1 of 2 instances; stage 'read' {said}")
+    del status.stages[0].instances[:]
+    found = explain(status)
+    assert found.sentence.startswith(f"stage read cannot run: {cause}")
+    assert found.sentence.endswith(said[-4:])
+    assert found.blocks

@@ -116,6 +116,8 @@ EXAMPLES = (
     C.SetStageStorage(
         pipeline_id="p", expected_version=2, storage_ids={"b": "a", "a": "a.9"}, renames={"a": "b"}
     ),
+    C.SetStageHosts(pipeline_id="p", hosts={"in": ("pod-a",)}),
+    C.SetStageOrigins(pipeline_id="p", origins={"in": "kafka:orders"}),
 )
 
 

@@ -43,6 +43,23 @@ def test_each_stage_has_its_turn_and_then_the_pipeline_is_completed(chain):
     assert chain.phase()[0] is COMPLETED
 
 
+def test_a_sink_that_hears_of_the_end_has_the_last_turn(chain):
+    sink = {"service_id": "d/out", "service_name": "out", "service_type": "Sink", "endpoint": "d:1"}
+    services = [{**sink, "hears_of_end": True}]
+    chain.raft.apply(
+        RouterCommand.RegisterSidecar(sidecar_id="d", endpoint="d:9", services=services)
+    )
+    for stage, names in (("src", "12"), ("hours", "01"), ("days", "0")):
+        chain.settle()
+        assert chain.readers("out") == {"1": ""}
+        chain.finish(*names, stage=stage)
+    chain.settle()
+    assert (chain.phase()[0], chain.readers("out")) == (RUNNING, {"1": "d"})
+    chain.finish("1", stage="out")
+    chain.settle()
+    assert chain.phase()[0] is COMPLETED
+
+
 def test_an_end_outlives_its_instance(chain):
     """An end of input keeps its name when its instance goes, and another instance resumes it."""
     chain.finish("1", "2")

@@ -272,6 +272,33 @@ def test_a_completed_pipeline_notices_a_new_input(world, running: Hosts) -> None
     assert "its positions belong to another input" in world.phase()[1]
 
 
+def test_a_completed_source_resumes_when_it_starts_watching(world, running: Hosts) -> None:
+    running.traits["src"] = {"bounded": True}
+    running.build()
+    world.finish("0")
+    world.settle()
+    world.pipeline(update=True, **spec(src={"config": {"path": "a", "watch": "true"}}))
+    running.traits.clear()
+    running.build()
+    (partition,) = world.table("a").pipelines[0].partitions
+    assert world.phase() == RUNNING
+    assert (partition.finished, partition.resume_position, partition.next_ordinal) == (
+        False,
+        b"end",
+        10,
+    )
+
+
+def test_a_recreated_pipeline_does_not_use_the_deleted_services(world, running: Hosts) -> None:
+    world.drained.add((P, "a"))
+    world.raft.apply(C.DeletePipeline(pipeline_id=P))
+    world.settle()
+    world.raft.now_ms += 1
+    world.pipeline(**spec(src={"match": {"labels": {"zone": "1"}}}))
+    world.settle()
+    assert (running.of("src"), world.state.instances_of(P)) == (("a",), [])
+
+
 def test_a_renamed_stage_keeps_its_host_origin_and_position(world, running: Hosts) -> None:
     running.traits = {stage: {"origin": "a", "partitions": ("0", "1")} for stage in ("src", "new")}
     running.build()

@@ -158,7 +158,7 @@ def test_retry_grows_to_its_maximum(pipeline: Pipeline) -> None:
         ("spec.stages.2.transform", None, "this one has none"),
         ("spec.stages.2.transform", "Enrich", "'Enrich' is not a valid name"),
         ("spec.stages.2.transfrom", "enrich", "did you mean 'transform'?"),
-        ("spec.stages.2.config", {"a": ["b"]}, "expected a string, not a list"),
+        ("spec.stages.2.config", {"a": [None]}, "the key has no value"),
         ("spec.stages.2.config", {str(i): "" for i in range(257)}, "too many entries: 257"),
         ("spec.stages.2.batch.bytes", "4MiB", "4MiB is too large; the maximum is 4032KiB"),
         ("spec.stages.2", "enrich", "expected a mapping, not 'enrich'"),

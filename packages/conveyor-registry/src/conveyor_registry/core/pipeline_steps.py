@@ -165,10 +165,12 @@ class PipelineSteps:
         filters = (*hosts.stages.items(), *origins.items(), *databases.items())
         left_out = {stage: reason for stage, one in filters if (reason := one.reason)}
         placement = self._place(pipeline, candidates, sources)
+        resumed = self._resume(sources, placement)
         read = [
             stage
             for stage, parts in sources.items()
             if parts.completed(placement[stage])
+            and stage not in resumed
             and _has_same_input(placement[stage], origins.get(stage), stage in hosts.stages)
         ]
         missing = [one for one in pipeline.stages if not placement[one.id] and one.id not in read]
@@ -196,6 +198,7 @@ class PipelineSteps:
         if wrong:
             self._phase(PipelinePhase.PENDING, wrong)
         elif missing:
+            # A stage that is merely starting must not hide one that needs an operator.
             starting = {o for o, one in hosts.stages.items() if not (one.problem or one.candidates)}
             if lacking := [one for one in missing if one.id not in starting]:
                 missing = lacking
@@ -207,6 +210,15 @@ class PipelineSteps:
             shortage = why_short(pipeline, placement, candidates, self._leaving)
             reasons = filter(None, (remark, shortage, *left_out.values()))
             self._phase(PipelinePhase.RUNNING, "; ".join(reasons))
+
+    def _resume(self, sources: Mapping[str, SourcePartitions], placement: _Placement) -> set[str]:
+        """Resume the finished connector sources whose new config is unbounded, and return them."""
+        resumed = set()
+        for stage in sorted(sources.keys() & self.connectors.keys()):
+            if commands := list(sources[stage].reopened(placement[stage])):
+                self._commands += commands
+                resumed.add(stage)
+        return resumed
 
     def _why_missing(
         self,

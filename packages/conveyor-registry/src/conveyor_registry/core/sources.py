@@ -15,6 +15,7 @@ from operator import attrgetter, ne
 
 from conveyor_raft.router import (
     PartitionOwner,
+    PartitionSeek,
     PartitionSlot,
     RouterCommand,
     RouterState,
@@ -68,6 +69,22 @@ class SourcePartitions:
         if not rows or not all(row.bounded and row.partition in finished for row in rows):
             return False
         return Offers(chosen).by_name.keys() <= self._finished
+
+    def reopened(self, chosen: Chosen) -> Iterator[SingleCommand]:
+        """Yield the commands that resume finished partitions of a source that is now unbounded."""
+        if not self._finished or any(one.service.bounded for one in chosen.values()):
+            return
+        names = sorted(self._finished.intersection(Offers(chosen).by_name))
+        found = [
+            self._state.positions[self._of["pipeline_id"], self._of["stage"], n] for n in names
+        ]
+        seeks = [
+            PartitionSeek(partition=one.partition, position=one.position, ordinal=one.ordinal)
+            for one in found
+            if one.position is not None or not one.ordinal
+        ]
+        for some in lists(seeks):
+            yield RouterCommand.SeekPartitions(**self._of, partitions=some)
 
     def commands(self, chosen: Chosen, *, ready: bool) -> Iterator[SingleCommand]:
         """Yield the commands that assign the partitions. New ones are added only if `ready`."""
