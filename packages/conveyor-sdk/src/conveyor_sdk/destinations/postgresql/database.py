@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import struct
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any
@@ -78,13 +78,14 @@ class PostgresDatabase(Database):
     concurrent call has its own connection.
 
     Args:
-        conninfo: A libpq connection string, such as `postgresql://user:password@host/database`.
+        conninfo: A libpq connection string, such as `postgresql://user:password@host/database`,
+            or a function that returns one for each new connection.
 
     Raises:
         DefinitionError: The extra `postgresql` is not installed.
     """
 
-    def __init__(self, conninfo: str) -> None:
+    def __init__(self, conninfo: str | Callable[[], str]) -> None:
         try:
             import psycopg  # noqa: PLC0415 - an extra
 
@@ -170,8 +171,9 @@ class PostgresDatabase(Database):
         with self._lock:
             if self._idle:
                 return self._idle.pop()
+        conninfo = self._conninfo() if callable(self._conninfo) else self._conninfo
         try:
-            connection = self._open(self._conninfo, self._waits)
+            connection = self._open(conninfo, self._waits)
         except self._psycopg.Error as error:
             raise postgresql_trouble(error) or ServerTrouble(f"PostgreSQL: {error}") from error
         try:

@@ -1,0 +1,1 @@
+"""The SQL sources and sinks: one implementation, with a dialect for each database."""

@@ -1,0 +1,1 @@
+"""What differs between PostgreSQL, MySQL, SQLite and DuckDB. These modules import drivers."""

@@ -1,0 +1,36 @@
+"""Statements that apply a table of staged rows, aliased `s`, in PostgreSQL and DuckDB."""
+
+# ruff: noqa: S608 - identifiers are quoted, and no statement contains a value
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+from conveyor_connectors.sql.schema import Table
+from conveyor_sdk.destinations.sql_tables import quoted
+
+STAGING = "conveyor_rows"
+
+
+def merge_statements(
+    table: Table, staged: str, names: Collection[str], keys: Sequence[str], *, update: bool
+) -> list[str]:
+    """Update by key, then insert. Unlike `ON CONFLICT`, an update may omit a required column."""
+    match, listed = _match(keys), quoted(names)
+    others = [quoted([name]) for name in names if name not in keys]
+    changes = ", ".join(f"{name} = s.{name}" for name in others)
+    updating = f"UPDATE {table.sql} AS t SET {changes} FROM {staged} AS s WHERE {match}"
+    inserting = (
+        f"INSERT INTO {table.sql} ({listed}) SELECT {listed} FROM {staged} AS s"
+        f" WHERE NOT EXISTS (SELECT 1 FROM {table.sql} AS t WHERE {match})"
+    )
+    return [updating, inserting] if update and others else [inserting]
+
+
+def delete_statement(table: Table, staged: str, keys: Collection[str]) -> str:
+    """Delete the staged keys."""
+    return f"DELETE FROM {table.sql} AS t USING {staged} AS s WHERE {_match(keys)}"
+
+
+def _match(keys: Collection[str]) -> str:
+    return " AND ".join(f"t.{quoted([name])} = s.{quoted([name])}" for name in keys)

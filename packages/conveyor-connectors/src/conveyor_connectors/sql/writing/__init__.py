@@ -1,0 +1,1 @@
+"""Writes records and tables to a database table."""
