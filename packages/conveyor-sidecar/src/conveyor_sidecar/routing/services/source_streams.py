@@ -286,6 +286,8 @@ class _Stream:
             return f"cannot check which input the source reads: {Status.of(error)}"
         for one in described.services if described else ():
             is_own = one.name == service.name and one.kind == info_pb2.KIND_SOURCE
+            if is_own and one.problem:  # It may not know its origin yet.
+                return one.problem[:1_024]
             if is_own and one.origin not in {"", facts.origin}:
                 return (
                     f"the source now reads {one.origin[:256]!r}, but its positions belong to "
