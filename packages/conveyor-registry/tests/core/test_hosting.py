@@ -114,7 +114,8 @@ def test_a_stage_runs_once_its_host_has_built_the_service(world, hosts: Hosts) -
     assert world.table("a").pipelines[0].instances == ()
     hosts.build()
     assert (world.phase(), world.readers()) == (RUNNING, {"0": "a"})
-    assert RouterState.from_bytes(world.state.to_bytes()).records() == world.state.records()
+    restored = RouterState.from_bytes(world.state.to_bytes())
+    assert (restored.pipelines, restored.sidecars) == (world.state.pipelines, world.state.sidecars)
 
 
 @pytest.mark.parametrize(
