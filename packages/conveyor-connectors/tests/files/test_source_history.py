@@ -3,6 +3,7 @@
 import os
 import re
 import time
+import uuid
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -10,10 +11,8 @@ import pytest
 
 from conveyor_connectors.files import batches, contents, history, reading
 from conveyor_connectors.files.patterns import Pattern, split_path
-from conveyor_connectors.journal import Journal
-from conveyor_connectors.sources.files import FilesSource
+from conveyor_connectors.journal.journal import Journal
 from conveyor_sdk import Busy, Context
-from conveyor_sdk.errors import DefinitionError
 from conveyor_sdk.readers.csv import tables as csv_module
 
 WATCH = {"watch": True, "interval": "1ms", "settle": "10s"}
@@ -26,6 +25,13 @@ def write(path, *values, end="\n"):
 
 def numbers(result):
     return list(map(int, result.column("n")))
+
+
+@pytest.fixture(params=["sqlite", pytest.param("postgresql", marks=pytest.mark.long)])
+def stage(stage, request):
+    if request.param == "sqlite":
+        return stage
+    return replace(stage, state=request.getfixturevalue("postgresql"), storage=uuid.uuid4().hex)
 
 
 @pytest.fixture
@@ -186,6 +192,7 @@ def test_a_position_beyond_the_journal_is_rejected(load):
 def test_an_earlier_term_is_fenced(load):
     load(term=5)
     assert "later assignment" in load(term=4, fails=True).busy
+    assert "later assignment" in load(term=4, seeks=1, fails=True).busy
 
 
 @pytest.mark.asyncio
@@ -205,11 +212,6 @@ async def test_a_fenced_reader_cannot_write_and_old_entries_are_pruned(stage, mo
         assert await new.unfinished(0) == entries[1:]
         with pytest.raises(Busy, match="covers the offsets 10 to 20"):
             await history.History.open(journal, ctx, 5)
-
-
-def test_state_in_postgresql_is_explained(stage, inbox):
-    with pytest.raises(DefinitionError, match="CONVEYOR_STATE is a directory"):
-        FilesSource(path=str(inbox)).build(replace(stage, state="postgresql://db/state"))
 
 
 @pytest.mark.parametrize("target", ["", "a.csv"])

@@ -39,8 +39,8 @@ class Scratch:
         stopped: Set it to interrupt a copy.
     """
 
-    def __init__(self, directory: Path) -> None:
-        self._directory = directory
+    def __init__(self, directory: Path | None) -> None:
+        self._directory = directory or Path(tempfile.gettempdir())
         self.stopped = threading.Event()
 
     def copy(self, chunks: Iterable[bytes]) -> BinaryIO:

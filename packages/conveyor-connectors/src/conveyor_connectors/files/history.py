@@ -13,31 +13,23 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from conveyor_connectors.files.locations import RETRY_S, Listed
-from conveyor_connectors.journal import Journal
+from conveyor_connectors.journal.journal import Journal
 from conveyor_sdk import Busy, Context
 
 PAGE_FILES = 1000
 KEPT_S = 30 * 86_400
 """How long a committed entry, and the name of a file that is gone, are kept."""
 
-TABLES = """
-CREATE TABLE IF NOT EXISTS entries (
-    first INTEGER PRIMARY KEY, end INTEGER NOT NULL, stop INTEGER NOT NULL, skip INTEGER NOT NULL,
-    name BLOB NOT NULL, version TEXT NOT NULL, size INTEGER NOT NULL, checksum INTEGER NOT NULL,
-    added REAL NOT NULL
-);
-CREATE TABLE IF NOT EXISTS seen (
-    name BLOB PRIMARY KEY, version TEXT NOT NULL, size INTEGER NOT NULL, checksum INTEGER NOT NULL,
-    gone_since REAL
-) WITHOUT ROWID;
-CREATE TABLE IF NOT EXISTS bounds (pruned INTEGER NOT NULL, end INTEGER NOT NULL);
-INSERT INTO bounds SELECT 0, 0 WHERE NOT EXISTS (SELECT 1 FROM bounds);
-"""
-_LISTING = """
-CREATE TEMPORARY TABLE IF NOT EXISTS listing (
-    name BLOB PRIMARY KEY, version TEXT, size INTEGER, since REAL, listed REAL
-) WITHOUT ROWID
-"""
+TABLES = (
+    "CREATE TABLE IF NOT EXISTS entries (first BIGINT PRIMARY KEY, reserved BIGINT, stop BIGINT, "
+    "skip BIGINT, name BYTEA, version TEXT, size BIGINT, checksum BIGINT, added FLOAT)",
+    "CREATE TABLE IF NOT EXISTS seen (name BYTEA PRIMARY KEY, version TEXT, size BIGINT, "
+    "checksum BIGINT, gone_since FLOAT)",
+    "CREATE TABLE IF NOT EXISTS bounds (pruned BIGINT, reserved BIGINT)",
+    "INSERT INTO bounds SELECT 0, 0 WHERE NOT EXISTS (SELECT 1 FROM bounds)",
+    "CREATE TEMPORARY TABLE listing (name BYTEA PRIMARY KEY, version TEXT, size BIGINT, "
+    "since FLOAT, listed FLOAT)",
+)
 
 
 class Version(NamedTuple):
@@ -97,15 +89,14 @@ class History:
     async def open(cls, journal: Journal, ctx: Context, resume: int) -> History:
         """Claim the journal, and empty it after a seek to the start."""
         async with journal.claim(ctx) as (db, claim):
-            await db.execute(_LISTING)
             if claim.is_new_run and not resume:
-                await db.execute("DELETE FROM entries")
-                await db.execute("DELETE FROM seen")
-                await db.execute("UPDATE bounds SET pruned = 0, end = 0")
-            ((pruned, end),) = await db.execute_fetchall("SELECT pruned, end FROM bounds")
+                await db.run("DELETE FROM entries")
+                await db.run("DELETE FROM seen")
+                await db.run("UPDATE bounds SET pruned = 0, reserved = 0")
+            ((pruned, end),) = await db.run("SELECT pruned, reserved FROM bounds")
             if not pruned <= resume <= end:
                 raise Busy(
-                    f"cannot resume at offset {resume}, because the journal {journal.path} covers "
+                    f"cannot resume at offset {resume}, because the journal {journal.name} covers "
                     f"the offsets {pruned} to {end}. Restore the journal, or run `conveyor seek "
                     "PIPELINE --to start` to read all files again",
                     after=RETRY_S,
@@ -115,11 +106,11 @@ class History:
     async def unfinished(self, resume: int) -> list[Entry]:
         """Return the next entries that have rows at or after an offset."""
         async with self._journal.transaction(self._owner) as db:
-            rows = await db.execute_fetchall(
-                "SELECT first, end, stop, skip, name, version, size, checksum FROM entries "
-                "WHERE first >= coalesce((SELECT max(first) FROM entries WHERE first <= ?1), 0) "
-                "AND stop > ?1 ORDER BY first LIMIT ?2",
-                (resume, PAGE_FILES),
+            rows = await db.run(
+                "SELECT first, reserved, stop, skip, name, version, size, checksum FROM entries "
+                "WHERE first >= coalesce((SELECT max(first) FROM entries WHERE first <= ?), 0) "
+                "AND stop > ? ORDER BY first LIMIT ?",
+                *(resume, resume, PAGE_FILES),
             )
         return [Entry._make((*row[:4], Version(os.fsdecode(row[4]), *row[5:]))) for row in rows]
 
@@ -127,73 +118,75 @@ class History:
         """Store a part of the listing that began at a monotonic time."""
         now = time.monotonic()
         async with self._journal.transaction(self._owner) as db:
-            await db.executemany(
+            await db.run_many(
                 "INSERT INTO listing VALUES (?, ?, ?, ?, ?) ON CONFLICT (name) DO UPDATE SET "
-                "since = CASE WHEN version = excluded.version THEN since ELSE excluded.since END, "
-                "version = excluded.version, size = excluded.size, listed = excluded.listed",
+                "version = excluded.version, size = excluded.size, listed = excluded.listed, "
+                "since = CASE listing.version WHEN excluded.version THEN listing.since "
+                "ELSE excluded.since END",
                 [(os.fsencode(name), version, size, now, started) for name, version, size in files],
             )
 
     async def finish_listing(self, started: float) -> int:
         """Note which files are gone or back. Return the size of the files that are not yet read."""
         async with self._journal.transaction(self._owner) as db:
-            await db.execute("DELETE FROM listing WHERE listed != ?", (started,))
-            await db.execute(
-                "UPDATE seen SET gone_since = ? "
-                "WHERE gone_since IS NULL AND name NOT IN (SELECT name FROM listing)",
-                (time.time(),),
+            await db.run("DELETE FROM listing WHERE listed != ?", started)
+            await db.run("ANALYZE listing")  # PostgreSQL never does so for a temporary table.
+            await db.run(
+                "UPDATE seen SET gone_since = ? WHERE gone_since IS NULL "
+                "AND NOT EXISTS (SELECT 1 FROM listing l WHERE l.name = seen.name)",
+                time.time(),
             )
-            await db.execute(
+            await db.run(
                 "UPDATE seen SET gone_since = NULL WHERE gone_since IS NOT NULL "
-                "AND version = (SELECT version FROM listing WHERE listing.name = seen.name)"
+                "AND version = (SELECT version FROM listing l WHERE l.name = seen.name)"
             )
-            ((size,),) = await db.execute_fetchall(
-                "SELECT total(l.size) FROM listing l LEFT JOIN seen s USING (name) "
-                "WHERE s.version IS NOT l.version"
+            ((size,),) = await db.run(
+                "SELECT sum(l.size) FROM listing l LEFT JOIN seen s USING (name) "
+                "WHERE coalesce(s.version, '') != l.version"
             )
-        return int(size)
+        return int(size or 0)
 
     async def candidates(self, after: str) -> list[Candidate]:
         """Return the next new or changed files, in the order of their names."""
         async with self._journal.transaction(self._owner) as db:
-            rows = await db.execute_fetchall(
-                "SELECT l.name, l.version, l.size, max(0, l.listed - l.since), "
-                "s.gone_since IS NOT NULL, s.version, s.size, s.checksum "
-                "FROM listing l LEFT JOIN seen s USING (name) "
-                "WHERE l.name > ? AND s.version IS NOT l.version ORDER BY l.name LIMIT ?",
-                (os.fsencode(after), PAGE_FILES),
+            rows = await db.run(
+                "SELECT l.name, l.version, l.size, l.listed - l.since, s.gone_since, s.version, "
+                "s.size, s.checksum FROM listing l LEFT JOIN seen s ON s.name = l.name "
+                "AND s.name > ? WHERE l.name > ? AND coalesce(s.version, '') != l.version "
+                "ORDER BY l.name LIMIT ?",
+                *(os.fsencode(after), os.fsencode(after), PAGE_FILES),
             )
         candidates = []
-        for stored, version, size, quiet_s, was_gone, *earlier in rows:
-            name = os.fsdecode(stored)
-            read = None if earlier[0] is None else Version(name, *earlier)
-            candidates.append(Candidate(Listed(name, version, size), quiet_s, read, bool(was_gone)))
+        for stored, version, size, quiet_s, gone_since, *earlier in rows:
+            file = Listed(os.fsdecode(stored), version, size)
+            read = None if earlier[0] is None else Version(file.name, *earlier)
+            candidates.append(Candidate(file, max(0, quiet_s), read, gone_since is not None))
         return candidates
 
     async def record(self, entries: Sequence[Entry], seen: Sequence[Version]) -> None:
         """Store entries and versions durably, in one transaction."""
-        now = time.time()
+        now, end = time.time(), max((one.end for one in entries), default=0)
         async with self._journal.transaction(self._owner) as db:
-            await db.executemany(
-                "INSERT OR REPLACE INTO entries VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)",
+            await db.run_many(
+                "INSERT INTO entries VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?) "
+                "ON CONFLICT (first) DO UPDATE SET stop = excluded.stop",
                 [(*one[:4], os.fsencode(one.file.name), *one.file[1:], now) for one in entries],
             )
-            await db.executemany(
-                "INSERT OR REPLACE INTO seen VALUES (?, ?, ?, ?, NULL)",
+            await db.run_many(
+                "INSERT INTO seen VALUES (?, ?, ?, ?, NULL) ON CONFLICT (name) DO UPDATE SET "
+                "version = excluded.version, size = excluded.size, checksum = excluded.checksum, "
+                "gone_since = NULL",
                 [(os.fsencode(one.name), *one[1:]) for one in seen],
             )
-            end = max((one.end for one in entries), default=0)
-            await db.execute("UPDATE bounds SET end = max(end, ?)", (end,))
+            await db.run("UPDATE bounds SET reserved = ? WHERE reserved < ?", end, end)
 
 
 async def prune(journal: Journal, committed: int) -> None:
     """Delete the old entries below a committed position, and the names of files long gone."""
-    old = {"committed": committed, "before": time.time() - KEPT_S}
+    before = time.time() - KEPT_S
     async with journal.transaction(None) as db:
-        await db.execute(
-            "UPDATE bounds SET pruned = max(pruned, (SELECT coalesce(max(stop), 0) FROM entries "
-            "WHERE stop <= :committed AND added < :before))",
-            old,
-        )
-        await db.execute("DELETE FROM entries WHERE stop <= :committed AND added < :before", old)
-        await db.execute("DELETE FROM seen WHERE gone_since < :before", old)
+        newest = "SELECT coalesce(max(stop), 0) FROM entries WHERE stop <= ? AND added < ?"
+        ((stop,),) = await db.run(newest, committed, before)
+        await db.run("UPDATE bounds SET pruned = ? WHERE pruned < ?", stop, stop)
+        await db.run("DELETE FROM entries WHERE stop <= ? AND added < ?", committed, before)
+        await db.run("DELETE FROM seen WHERE gone_since < ?", before)

@@ -7,7 +7,6 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import aclosing, closing
 from importlib.util import find_spec
 from itertools import islice
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal
 
 from pydantic import AfterValidator, Field
@@ -60,9 +59,9 @@ class FilesSource(RowSettings, _Selection, Connector):
     """Reads CSV, JSON lines, Parquet and Excel files from a directory or from S3.
 
     Files are read in the order of their names, and a file that arrives late is read next. A journal
-    in the host's state directory records each file before its rows are sent, so the source supports
-    exactly-once delivery. Keep a file until its rows are committed: if it changes or disappears
-    earlier, the source waits. `conveyor seek PIPELINE --to start` reads all files again.
+    in the host's `CONVEYOR_STATE` records each file before its rows are sent, so the source
+    supports exactly-once delivery. Keep a file until its rows are committed: if it changes or
+    disappears earlier, the source waits. `conveyor seek PIPELINE --to start` reads all files again.
 
     A bad row becomes a dead letter that names the file and the line. A file that cannot be read,
     such as a truncated archive or a CSV file with an ambiguous header, holds up the files after it,
@@ -72,10 +71,12 @@ class FilesSource(RowSettings, _Selection, Connector):
     name returns with other content, it counts as new, provided that a listing saw the gap. To
     deliver a file safely, write it as `NAME.tmp` and rename it when it is complete.
 
-    The source has one partition, and needs a host whose `CONVEYOR_STATE` is a directory. Objects
-    and compressed files are first copied there, so it needs room for the largest file, both
-    compressed and expanded. An Excel sheet is held in memory, and is limited to 20 million cells.
-    Its cells are read without their display formats, and a cell with an error value is null.
+    The source has one partition. It can move to another host only if `CONVEYOR_STATE` is a
+    PostgreSQL URL. Objects and compressed files are first copied to the state directory, or with
+    PostgreSQL to `TMPDIR`, which needs room for the largest file, both compressed and expanded.
+
+    An Excel sheet is held in memory, and is limited to 20 million cells. Its cells are read without
+    their display formats, and a cell with an error value is null.
     """
 
     connector_type = ConnectorType("files", "source", ("pyarrow", "python_calamine"), extra="files")
@@ -85,7 +86,7 @@ class FilesSource(RowSettings, _Selection, Connector):
     def build(self, stage: Stage) -> Source:
         """Return the source."""
         from conveyor_connectors.files import history  # noqa: PLC0415
-        from conveyor_connectors.journal import Journal  # noqa: PLC0415
+        from conveyor_connectors.journal.journal import Journal  # noqa: PLC0415
 
         self._check_access(stage)
         journal = Journal(stage, history.TABLES)
@@ -104,7 +105,7 @@ class FilesSource(RowSettings, _Selection, Connector):
             from conveyor_connectors.files.file_reader import FileReader, Rules  # noqa: PLC0415
             from conveyor_connectors.files.reading import Reading  # noqa: PLC0415
 
-            first, scratch = int(resume or 0), Scratch(journal.path.parent)
+            first, scratch = int(resume or 0), Scratch(journal.directory)
             known = await history.History.open(journal, ctx, first)
             location = self._location(stage, scratch)
             settles = self.watch and not is_s3(self.path)
@@ -135,7 +136,7 @@ class FilesSource(RowSettings, _Selection, Connector):
         from conveyor_connectors.files.contents import Scratch  # noqa: PLC0415
 
         self._check_access(stage)
-        location = self._location(stage, Scratch(Path(stage.state)))
+        location = self._location(stage, Scratch(None))
         with closing(location.files()) as files:
             listed = list(islice(files, CHECKED_FILES))
         if not listed:

@@ -1,0 +1,1 @@
+"""The durable state of a source that does not fit in its position."""
