@@ -1,0 +1,151 @@
+from contextlib import closing
+from dataclasses import replace
+
+import pytest
+
+from conveyor_connectors.sinks.duckdb import DuckdbSink
+from conveyor_connectors.sinks.mysql import MysqlSink
+from conveyor_connectors.sinks.postgres import PostgresSink
+from conveyor_connectors.sinks.sqlite import SqliteSink
+from conveyor_connectors.sources.duckdb import DuckdbSource
+from conveyor_connectors.sources.mysql import MysqlSource
+from conveyor_connectors.sources.postgres import PostgresSource
+from conveyor_connectors.sources.sqlite import SqliteSource
+from conveyor_connectors.testing import SinkConformance, SourceConformance
+
+SINK = ("transactional", "idempotent")
+PASSWORD = "p@ss:wörd'"
+
+
+class Sql:
+    @pytest.fixture(autouse=True)
+    def _database(self, request):
+        self.shared = request.getfixturevalue(f"{self.connector.connector_type.name}_db")
+
+    def db(self, place):
+        return replace(self.shared, directory=place.directory)
+
+    def config(self, place, **more):
+        db = self.db(place)
+        config = db.config(table=place.name, **more)
+        if db.port:
+            user = db.name if "secrets" in self.promises else None
+            config["url"] = db.url(user, place.relay("127.0.0.1", db.port))
+        if "secrets" in self.promises:
+            quoted = PASSWORD.replace("'", "''")
+            db.sql(
+                f"CREATE USER IF NOT EXISTS {db.name} IDENTIFIED BY '{quoted}'",
+                f"GRANT ALL ON {db.name}.* TO {db.name}",
+            )
+            config["password"] = PASSWORD
+        return config
+
+    def retried(self, action):
+        """DuckDB rejects a second connection while the connector has the file open."""
+        if self.shared.dialect != "duckdb":
+            return action()
+        import duckdb
+        from harness.waiting import wait_until
+
+        results = []
+
+        def attempt():
+            try:
+                results.append(action())
+            except (duckdb.ConnectionException, duckdb.IOException, duckdb.BinderException):
+                return False
+            return True
+
+        wait_until(attempt)
+        return results[0]
+
+
+class SinkTests(Sql, SinkConformance):
+    def create(self, place):
+        upsert = {"mode": "upsert", "key": "id"} if "needs_order" in self.promises else {}
+        return self.config(place, **upsert)
+
+    def read(self, place):
+        db = self.db(place)
+        if not (db.port or db.path.exists()):
+            return []
+        listing = "SELECT 1 FROM information_schema.tables WHERE table_name"
+        listing = "SELECT 1 FROM sqlite_master WHERE name" if db.dialect == "sqlite" else listing
+        listing += f" = '{place.name}'"
+        listing += " AND table_schema = DATABASE()" if db.dialect == "mysql" else ""
+        return self.retried(lambda: db.sql(listing) and db.sql(f"SELECT * FROM {place.name}"))
+
+
+class SourceTests(Sql, SourceConformance):
+    def create(self, place):
+        self.db(place).sql(f"CREATE TABLE {place.name} (id BIGINT PRIMARY KEY, name TEXT)")
+        if self.shared.dialect == "mysql":
+            self.db(place).sql(f"ALTER TABLE {place.name} MODIFY name LONGTEXT")
+        polling = {} if "bounded" in self.promises else {"interval": "20ms"}
+        return self.config(place, batchSize="7", **polling)
+
+    def seed(self, place, rows):
+        db = self.db(place)
+        marks = ", ".join(["(%s, %s)" if db.port else "(?, ?)"] * len(rows))
+        values = [value for row in rows for value in (row["id"], row["name"])]
+
+        def insert():
+            with closing(db.connect()) as connection, closing(connection.cursor()) as cursor:
+                cursor.execute(f"INSERT INTO {place.name} VALUES {marks}", values)
+
+        if rows:
+            self.retried(insert)
+
+
+class TestSqliteSink(SinkTests):
+    connector, promises = SqliteSink, (*SINK, "paths")
+
+
+@pytest.mark.long
+class TestDuckdbSink(SinkTests):
+    connector, promises = DuckdbSink, (*SINK, "needs_order", "paths")
+
+
+@pytest.mark.long
+class TestDuckdbAppendingSink(SinkTests):
+    connector, promises = DuckdbSink, (*SINK, "paths")
+
+
+@pytest.mark.long
+@pytest.mark.servers
+class TestPostgresSink(SinkTests):
+    connector, promises = PostgresSink, (*SINK, "needs_order", "addresses")
+
+
+@pytest.mark.long
+@pytest.mark.servers
+class TestMysqlSink(SinkTests):
+    connector, promises = MysqlSink, (*SINK, "needs_order", "addresses", "secrets")
+
+
+@pytest.mark.long
+@pytest.mark.servers
+class TestMysqlAppendingSink(SinkTests):
+    connector, promises = MysqlSink, (*SINK, "addresses")
+
+
+class TestSqliteSource(SourceTests):
+    connector, promises = SqliteSource, ("bounded", "paths")
+
+
+@pytest.mark.long
+class TestDuckdbSource(SourceTests):
+    connector, promises = DuckdbSource, ("bounded", "paths")
+
+
+@pytest.mark.long
+@pytest.mark.servers
+class TestPostgresSource(SourceTests):
+    connector, promises = PostgresSource, ("addresses",)
+    cannot_store = ("\0",)
+
+
+@pytest.mark.long
+@pytest.mark.servers
+class TestMysqlSource(SourceTests):
+    connector, promises = MysqlSource, ("addresses", "secrets")
