@@ -3,14 +3,14 @@
 import secrets
 import sqlite3
 from contextlib import closing
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from importlib import import_module
 from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
 
-from conveyor_connectors.testing import Sidecar, read_source, write_sink
+from conveyor_connectors.testing import Sidecar, write_sink
 
 
 @dataclass
@@ -83,7 +83,10 @@ class Db:
         return [one.reason for one in result.dead_letters]
 
     def read(self, resume=None, **config):
-        return read_source(self.source, self.config(**config), self.directory, resume=resume)
+        """Read to the end. Return the rows, records, dead letters and every position."""
+        with Sidecar(self.directory) as sidecar:
+            reader = sidecar.start(self.source, self.config(**config)).open(resume)
+            return replace(reader.read(), positions=[one.positions for one in reader.steps])
 
     def problems(self, model, **config):
         with Sidecar(self.directory) as sidecar:
@@ -121,13 +124,12 @@ def mysql_db(tmp_path, mysql):
     return db
 
 
+_DUCKDB = pytest.param("duckdb", marks=pytest.mark.long)
 _POSTGRES = pytest.param("postgres", marks=pytest.mark.servers)
 _MYSQL = pytest.param("mysql", marks=[pytest.mark.servers, pytest.mark.long])
 
 
-@pytest.fixture(
-    params=["sqlite", pytest.param("duckdb", marks=pytest.mark.long), _POSTGRES, _MYSQL]
-)
+@pytest.fixture(params=["sqlite", _DUCKDB, _POSTGRES, _MYSQL])
 def db(request):
     return request.getfixturevalue(f"{request.param}_db")
 

@@ -45,7 +45,7 @@ class Sql:
         if self.shared.dialect != "duckdb":
             return action()
         import duckdb
-        from harness.waiting import wait_until
+        from conveyor_connectors.testing.background import wait_until
 
         results = []
 
@@ -53,10 +53,10 @@ class Sql:
             try:
                 results.append(action())
             except (duckdb.ConnectionException, duckdb.IOException, duckdb.BinderException):
-                return False
+                return None
             return True
 
-        wait_until(attempt)
+        wait_until(attempt, "the file", 30)
         return results[0]
 
 

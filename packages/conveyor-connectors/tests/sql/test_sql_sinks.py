@@ -268,15 +268,15 @@ def test_postgresql_parses_its_own_types(postgres_db):
         " ip inet, doc jsonb, at timestamp(0), n numeric)",
     )
     rows = [
-        b'{"id": 1, "tags": ["a\\"", null], "ip": "10.0.0.1", "doc": "1", "n": 0.12345678901234567890}',
+        b'{"id": 1, "tags": ["a\\"", null], "ip": "10.0.0.1", "doc": "1",'
+        b' "n": 0.12345678901234567890}',
         {"id": 2, "doc": {"a": "\0"}},
         {"id": 3, "at": "2024-01-01T00:00:00.5"},
         {"id": 4, "xmin": 1},
     ]
     reasons = db.write(rows, table="Shop.T", **UPSERT)
-    assert [name in one for name, one in zip(("doc", "'at'", "xmin"), reasons, strict=True)] == [
-        True
-    ] * 3
+    for name, reason in zip(("doc", "'at'", "xmin"), reasons, strict=True):
+        assert name in reason
     assert db.rows("tags, ip::text, doc, n::text", "shop.t") == [
         (['a"', None], "10.0.0.1/32", "1", "0.12345678901234567890")
     ]
@@ -330,3 +330,20 @@ def test_duckdb_reads_no_other_file(duckdb_db):
     backend = DuckdbBackend(str(db.path), Policy(read=(str(db.path),)), writes=False)
     with pytest.raises(Busy, match="disabled"), closing(backend), backend.reading() as session:
         session.query("SELECT * FROM t")
+
+
+def test_a_unique_value_can_move_between_rows_within_a_call(db):
+    db.sql(
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, mail VARCHAR(9) UNIQUE)",
+        "INSERT INTO t VALUES (1, 'a'), (2, 'b')",
+    )
+    swap = [{"id": 1, "mail": "spare"}, {"id": 2, "mail": "a"}, {"id": 1, "mail": "b"}]
+    assert db.write(swap, **UPSERT) == []
+    assert db.rows() == [(1, "b"), (2, "a")]
+
+
+def test_keys_that_the_collation_equates_stay_in_order(sqlite_db):
+    sqlite_db.sql("CREATE TABLE t (id TEXT COLLATE NOCASE PRIMARY KEY, n INTEGER)")
+    changes = [{"id": "A", "n": 1}, tombstone("a"), {"id": "b"}, {"id": "B", "n": 2}]
+    assert sqlite_db.write([*changes, {"id": "b", "n": 3}], **UPSERT) == []
+    assert sqlite_db.rows() == [("b", 3)]

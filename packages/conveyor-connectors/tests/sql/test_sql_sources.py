@@ -141,7 +141,8 @@ def test_postgresql_values_do_not_depend_on_the_servers_settings(postgres_db):
     )
     result = db.read()
     assert result.records[0].payload == (
-        b'{"id":1,"at":"2024-02-01T00:00:00+00:00","x":0.30000000000000004,"n":[1.10],"gap":"1 mon"}'
+        b'{"id":1,"at":"2024-02-01T00:00:00+00:00","x":0.30000000000000004,'
+        b'"n":[1.10],"gap":"1 mon"}'
     )
     assert result.rows[1]["x"] == "NaN"
     (letter,) = result.dead_letters
@@ -170,7 +171,8 @@ def test_sqlite_values_are_emitted_as_they_are_stored(sqlite_db):
     db = sqlite_db
     db.sql(
         "CREATE TABLE t (id TEXT PRIMARY KEY, n INTEGER, at DATETIME, loose)",
-        "INSERT INTO t VALUES ('a', 'many', 1700000000, 1.5), ('b' || CAST(X'ff' AS TEXT), 1, 1, 1),"
+        "INSERT INTO t VALUES ('a', 'many', 1700000000, 1.5),"
+        " ('b' || CAST(X'ff' AS TEXT), 1, 1, 1),"
         " ('c', 2, '2024-01-01 10:00:00', NULL)",
     )
     result = db.read(batchSize="1")
@@ -184,3 +186,15 @@ def test_sqlite_values_are_emitted_as_they_are_stored(sqlite_db):
     db.sql("INSERT INTO t (id) VALUES (NULL)")
     with pytest.raises(Waiting, match="a null in its primary key"):
         db.read()
+
+
+def test_a_position_keeps_every_digit_of_a_timestamp(db):
+    kind = {"duckdb": "TIMESTAMP_NS", "mysql": "DATETIME(6)"}.get(db.dialect, "TIMESTAMP")
+    start = "2024-01-01 00:00:00." + ("12345678" if db.dialect == "duckdb" else "12345")
+    db.sql(
+        f'CREATE TABLE t (id INTEGER PRIMARY KEY, "at" {kind} NOT NULL)',
+        f"INSERT INTO t VALUES (2, '{start}1'), (1, '{start}2')",
+    )
+    result = db.read(cursor="at")
+    assert result.rows[0] == {"id": 2, "at": f"{start}1".replace(" ", "T")}
+    assert [ids(db.read(one, cursor="at")) for one in result.positions] == [[1], []]

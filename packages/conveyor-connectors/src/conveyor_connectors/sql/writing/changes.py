@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import unicodedata
 from collections.abc import Collection, Iterator, Sequence, Set
 from itertools import groupby
 from typing import Any
@@ -35,31 +36,52 @@ def first_of_each_key(columns: Columns, keys: Sequence[str]) -> list[int]:
 
 def folded(
     columns: Columns, shapes: Shapes, keys: Sequence[str], deletes: Set[int]
-) -> tuple[Columns, list[Columns]]:
-    """Fold the changes of each key in order. Return the keys to delete first, and the upserts."""
-    of_rows = _keys(columns, keys)
+) -> Iterator[tuple[Columns, list[Columns]]]:
+    """Fold the changes of each key in order. Yield keys to delete, and upserts that follow them."""
+    of_rows = list(_keys(columns, keys))
     if shapes is None and not deletes:
         lasts = {key: index for index, key in enumerate(of_rows)}
-        return {}, [_taken(columns, columns, sorted(lasts.values()))]
+        yield {}, [_taken(columns, columns, sorted(lasts.values()))]
+        return
     lists = {name: listed(values) for name, values in columns.items()}
-    deleted: dict[object, int] = {}
-    rows: dict[object, dict[str, Any]] = {}
-    for index, key in enumerate(of_rows):
-        if index in deletes:
-            deleted[key] = index
-            rows.pop(key, None)
-        else:
-            row = rows.setdefault(key, {})
-            for name in lists if shapes is None else shapes[index]:
-                row[name] = lists[name][index]
-    groups: dict[frozenset[str], list[dict[str, Any]]] = {}
-    for row in rows.values():
-        groups.setdefault(frozenset(row), []).append(row)
-    upserts = [
-        {name: [row[name] for row in group] for name in lists if name in shape}
-        for shape, group in groups.items()
-    ]
-    return _taken(lists, keys, sorted(deleted.values())) if deleted else {}, upserts
+    for run in _unambiguous_runs(of_rows):
+        deleted: dict[object, int] = {}
+        rows: dict[object, dict[str, Any]] = {}
+        for index in run:
+            if index in deletes:
+                deleted[of_rows[index]] = index
+                rows.pop(of_rows[index], None)
+            else:
+                row = rows.setdefault(of_rows[index], {})
+                for name in lists if shapes is None else shapes[index]:
+                    row[name] = lists[name][index]
+        groups: dict[frozenset[str], list[dict[str, Any]]] = {}
+        for row in rows.values():
+            groups.setdefault(frozenset(row), []).append(row)
+        upserts = [
+            {name: [row[name] for row in group] for name in lists if name in shape}
+            for shape, group in groups.items()
+        ]
+        yield _taken(lists, keys, sorted(deleted.values())) if deleted else {}, upserts
+
+
+def _unambiguous_runs(keys: Sequence[tuple[object, ...]]) -> Iterator[range]:
+    """Split rows where a collation may equate two keys, because folding reorders different keys."""
+    start, spellings = 0, dict[object, object]()
+    for index, key in enumerate(keys):
+        loose = tuple([_loose(one) if isinstance(one, str) else one for one in key])
+        if spellings.setdefault(loose, key) is not key and spellings[loose] != key:
+            yield range(start, index)
+            start, spellings = index, {loose: key}
+    yield range(start, len(keys))
+
+
+def _loose(text: str) -> str:
+    """Remove case, accents and trailing spaces."""
+    if not text.isascii():
+        parts = unicodedata.normalize("NFKD", text)
+        text = "".join([one for one in parts if not unicodedata.combining(one)])
+    return text.casefold().rstrip()
 
 
 def _keys(columns: Columns, keys: Sequence[str]) -> Iterator[tuple[object, ...]]:

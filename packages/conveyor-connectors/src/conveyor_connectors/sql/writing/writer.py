@@ -94,11 +94,11 @@ def _apply(config: SqlSink, session: Session, table: Table, fitting: Fitting, ro
         for group in changes.inserts(table, columns, shapes, firsts):
             session.merge(table, group, keys, update=False)
     else:
-        deleted, upserts = changes.folded(columns, shapes, keys, rows.deletes)
-        if deleted:
-            session.delete(table, deleted)
-        for group in upserts:
-            session.merge(table, group, keys, update=True)
+        for deleted, upserts in changes.folded(columns, shapes, keys, rows.deletes):
+            if deleted:
+                session.delete(table, deleted)
+            for group in upserts:
+                session.merge(table, group, keys, update=True)
 
 
 def _place(config: SqlSink, rows: Rows, index: int) -> str:
