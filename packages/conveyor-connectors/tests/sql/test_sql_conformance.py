@@ -45,6 +45,7 @@ class Sql:
         if self.shared.dialect != "duckdb":
             return action()
         import duckdb
+
         from conveyor_connectors.testing.background import wait_until
 
         results = []

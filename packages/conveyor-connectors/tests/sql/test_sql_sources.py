@@ -65,7 +65,7 @@ def test_polling_does_not_repeat_the_unchanged_rows_of_the_window(sqlite_db):
         assert ids(reader.read(1)) == [1]
         for key in (2, 3):
             timed(db, (key, 20))
-            assert ids(reader.read(1))[-1] == key
+            assert ids(reader.read(key))[-1] == key
 
 
 def test_check_and_the_source_name_what_the_table_lacks(db):

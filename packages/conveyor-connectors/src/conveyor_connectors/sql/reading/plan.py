@@ -67,6 +67,9 @@ class Plan:
         """Return the greatest settled cursor value, at which a poll ends, or None without rows."""
         column, settle_ms = self.order[0], self._config.settle_ms
         sql = self._sql(column)
+        finding = f"SELECT 1 FROM {self._table.sql} AS t WHERE {sql} IS NULL LIMIT 1"
+        if column.is_nullable and self._session.query(finding):
+            raise self.null_key()
         condition = f"{sql} IS NOT NULL"
         if settle_ms:
             condition = self._session.is_settled(column, sql, settle_ms / 1000)
@@ -94,6 +97,11 @@ class Plan:
             f"NOT {self._follows(latest, values)}",
         ]
         return self._fetch(conditions, after, values)
+
+    def null_key(self) -> UnusableTable:
+        """Return the error for a null in the primary key, which SQLite allows."""
+        message = "a row has a null in its primary key"
+        return UnusableTable(self._config.table, message, "correct or delete that row")
 
     def _fetch(
         self, conditions: list[str], after: Place | None, values: list[object]

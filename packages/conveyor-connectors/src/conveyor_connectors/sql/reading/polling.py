@@ -12,7 +12,7 @@ from hashlib import blake2b
 from typing import Any, NamedTuple, TypeVar
 
 from conveyor_connectors.sql.dialects.base import Backend, Session
-from conveyor_connectors.sql.reading.plan import Place, Plan, UnusableTable
+from conveyor_connectors.sql.reading.plan import Place, Plan
 from conveyor_connectors.sql.reading.records import Records
 from conveyor_connectors.sql.settings import SqlSource
 from conveyor_connectors.stage import Stage
@@ -122,9 +122,8 @@ class Poller:
         place = None
         for row in rows:
             place = [row[at] for at in places]
-            if None in place:  # SQLite allows that in a primary key.
-                message = "a row has a null in its primary key"
-                raise UnusableTable(self._config.table, message, "correct or delete that row")
+            if None in place:
+                raise plan.null_key()
             if advances:
                 self._advance(place)
             if not (self._config.lookback_ms and self._was_emitted(row)) or advances:
