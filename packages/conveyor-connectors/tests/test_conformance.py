@@ -65,4 +65,8 @@ class TestDedupe(TransformConformance):
         return {"key": "id", "within": "1d"}
 
     def expected(self, rows):
-        return list({row["id"]: row for row in rows}.values())
+        times = {
+            row["id"]: f"2025-01-01T00:{row['id'] // 60:02}:{row['id'] % 60:02}" for row in rows
+        }
+        firsts = {row["id"]: row for row in rows}.values()
+        return [row | {"event_time": f"{times[row['id']]}+00:00"} for row in firsts]

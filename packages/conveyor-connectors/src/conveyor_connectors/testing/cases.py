@@ -106,5 +106,8 @@ class TransformCase(Case):
     """A transform."""
 
     def expected(self, rows: Sequence[Row]) -> Sequence[Any]:
-        """Return the values that the transform must emit for these rows, in order."""
+        """Return the values that the transform must emit for these rows, in order.
+
+        A row's key is its `id`, and its event time is `id` seconds after 2025-01-01T00:00:00Z.
+        """
         raise NotImplementedError(f"{type(self).__name__} must define expected(self, rows)")

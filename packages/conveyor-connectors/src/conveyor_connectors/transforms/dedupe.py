@@ -23,6 +23,9 @@ class Dedupe(Connector):
     It needs sources with stable offsets. Otherwise a record that is read again after a crash would
     count as a duplicate, although it may never have been written. After webhooks and queries, use a
     SQL sink's `mode: ignore` instead.
+
+    Its output is a table, which keeps event times in a column. Unless `eventTime` or the input
+    names that column, the rows gain the field `event_time`.
     """
 
     connector_type = ConnectorType("dedupe", "transform", ("pyarrow",), extra="map")

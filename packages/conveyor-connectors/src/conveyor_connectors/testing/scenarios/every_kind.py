@@ -12,6 +12,7 @@ from pathlib import Path
 
 import yaml
 
+from conveyor_connectors.config_schema import config_schema
 from conveyor_connectors.policy import Policy
 from conveyor_connectors.testing.background import wait_until
 from conveyor_connectors.testing.cases import SinkCase, TransformCase
@@ -49,7 +50,8 @@ def model_is_documented(trial: Trial) -> None:
     example = flatten(yaml.load(model.example, yaml.BaseLoader) or {})  # noqa: S506 - only strings
     problems = check_written(model, example)
     assert not problems, f"the example is not valid: {problems}"
-    bare = [name for name, field in model.model_fields.items() if not field.description]
+    fields = config_schema(model).get("properties", {})
+    bare = [name for name, field in fields.items() if not field.get("description")]
     assert not bare, f"these fields need a docstring: {bare}"
     paths = [problem.path for problem in check_written(model, example | {"noSuchKey": "1"})]
     assert paths == [("noSuchKey",)], f"an unknown key is reported at {paths}"
