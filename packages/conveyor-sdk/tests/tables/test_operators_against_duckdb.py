@@ -201,7 +201,7 @@ def test_aggregate(kind: str, seed: int) -> None:
 @pytest.mark.parametrize("seed", SEEDS)
 def test_each_row_is_counted_or_is_a_late_dead_letter(seed: int) -> None:
     chance = random.Random(seed)
-    table = sales(chance, 250)
+    table = sales(chance, 500)
     sources = [source_for("sales", table, chance)]
     result = run(sources, aggregating("tumbling"), seed=seed, waits=False)
     assert result.dead_letters

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from time import time_ns
 
+from conveyor_sdk._runtime.sources.loop_share import pauses
 from conveyor_sdk._runtime.workers import Workers
 from conveyor_sdk.carrier import Frame, Origin, from_records
 from conveyor_sdk.carrier.columns import write_u32
@@ -42,6 +43,7 @@ class Run:
     async def to_end(self) -> PipelineRun:
         """Run to completion and return the result."""
         async with AsyncExitStack() as afterwards:
+            afterwards.callback(pauses.reset, pauses.set(False))
             afterwards.enter_context(temporary_states(self._services))
             afterwards.callback(flush_databases, self._services)
             afterwards.callback(self._workers.close)

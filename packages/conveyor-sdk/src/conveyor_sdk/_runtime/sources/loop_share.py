@@ -16,6 +16,7 @@ records would again wait until the stream is cancelled, indefinitely.
 from __future__ import annotations
 
 import asyncio
+from contextvars import ContextVar
 from time import monotonic
 from weakref import WeakKeyDictionary
 
@@ -33,6 +34,8 @@ TURNS = 5
 descheduled.
 """
 
+pauses: ContextVar[bool] = ContextVar("pauses", default=True)
+"""`run_pipeline` turns pauses off. Each ends a batch, so its results would depend on CPU load."""
 
 _held_s: WeakKeyDictionary[Source, float] = WeakKeyDictionary()
 """For each source, how long its generator most recently blocked the loop beyond `HELD_S`."""
@@ -80,6 +83,8 @@ class LoopShare:
         if self._ran:  # The generator or its reader has awaited something.
             self._owed_s = 0.0
             self._watch()
+            return False
+        if not pauses.get():
             return False
         held_s = monotonic() - self._since
         if held_s > HELD_S:
