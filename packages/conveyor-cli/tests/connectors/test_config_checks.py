@@ -9,6 +9,8 @@ import pytest
 from click.testing import CliRunner
 
 from conveyor_cli.main import cli
+from conveyor_config import load_manifests
+from conveyor_config.placeholders import literal
 
 HEAD = "apiVersion: conveyor/v1\nkind: Pipeline\nmetadata: {name: p}\n"
 MISTAKES = f"""{HEAD}spec:
@@ -102,3 +104,11 @@ def test_a_manifest_without_connectors_does_not_import_them():
         "sys.exit('conveyor_connectors' in sys.modules)"
     )
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0
+
+
+def test_a_secret_reference_survives_at_any_depth_and_when_printed_as_a_manifest():
+    config = {"steps": [{"mask": {"fields": ["a$$"], "hashKey": "${env:KEY}"}}]}
+    stages = [{"id": "a", "source": "a"}, {"id": "b", "transform": "connector/map"}]
+    stages = [stages[0], {**stages[1], "config": config}, {"id": "c", "sink": "c"}]
+    assert problems(f"{HEAD}spec: {json.dumps(literal({'stages': stages}))}\n") == []
+    assert load_manifests(["p.yaml"]).pipelines[0].stages[1].config == config

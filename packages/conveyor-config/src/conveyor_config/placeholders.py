@@ -137,7 +137,7 @@ def literal(data: Any, *, is_config: bool = False, within: str = "") -> Any:
             for key, value in data.items()
         }
     if isinstance(data, list):
-        return [literal(value) for value in data]
+        return [literal(value, is_config=is_config) for value in data]
     return data
 
 

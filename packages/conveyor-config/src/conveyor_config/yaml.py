@@ -170,7 +170,7 @@ class _Builder:
         if self._environment is None:
             return text
         try:
-            is_config = path[-2:-1] == ("config",) or path[:2] in placeholders.OF_ENDPOINTS
+            is_config = "config" in path[:-1] or path[:2] in placeholders.OF_ENDPOINTS
             return placeholders.fill(text, self._environment, is_config=is_config)
         except placeholders.PlaceholderError as error:
             if not error.missing:
