@@ -50,7 +50,9 @@ class Bench(Harness):
     def assign(self, *names, **changes):
         table = self.engine.table
         partitions = [
-            SourcePartition("src", 0, name, term=5, resume=b"stored", next_ordinal=5)
+            SourcePartition(
+                "src", 0, name, term=5, resume=b"stored", from_start=False, next_ordinal=5
+            )
             for name in names
         ]
         pipeline = table.pipelines[PIPELINE]

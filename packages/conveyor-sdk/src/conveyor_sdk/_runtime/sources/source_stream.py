@@ -78,6 +78,7 @@ class SourceStream:
         self._told: dict[str, bytes] = {}
         self._told_more = asyncio.Event()
         self._leaving = False
+        self._is_closed = False
         self._table_output: int = tables_pb2.TABLE_OUTPUT_UNSPECIFIED
         self._understood: frozenset[int] = frozenset()
 
@@ -91,9 +92,11 @@ class SourceStream:
                 for partition, task in self._open.values():
                     partition.stop()
                     task.cancel()
+                # Cancelling the callback now could lose the last position, which is not repeated.
+                self._is_closed = True
+                self._ended_ready.set()
+                await asyncio.wait({telling}, timeout=STOP_WITHIN_S)
                 telling.cancel()
-                await asyncio.wait({telling})
-                await self._tell_pending()
         finally:
             await self._writer.settle()
 
@@ -216,7 +219,7 @@ class SourceStream:
         await self._write(message.SerializeToString())
 
     async def _tell_ended(self) -> None:
-        while True:
+        while self._ended or not self._is_closed:
             await self._ended_ready.wait()
             await self._tell_pending()
 
