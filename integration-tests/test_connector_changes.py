@@ -1,0 +1,94 @@
+"""A connector pipeline keeps its guarantee through the operations that change it."""
+
+from __future__ import annotations
+
+import sqlite3
+import tempfile
+from contextlib import closing, suppress
+from pathlib import Path
+
+import pytest
+from harness.deployment import deployed
+
+from conveyor_cli.processes import free_ports, program, wait_until
+
+PIPELINE = """
+apiVersion: conveyor/v1
+kind: Sink
+metadata: {name: store}
+spec:
+  connector: sqlite
+  config: {path: DIRECTORY/shop.sqlite, table: unused}
+---
+apiVersion: conveyor/v1
+kind: Pipeline
+metadata: {name: orders}
+spec:
+  delivery: exactly-once
+  stages:
+    - {source: connector/generate, SOURCE}
+    - {id: once, transform: connector/dedupe, config: {key: [id], within: 1s}}
+    - {id: out, sink: store, config: {table: orders}}
+"""
+
+
+def written(directory: Path) -> list[int]:
+    """Return the sorted IDs in the table."""
+    with suppress(sqlite3.OperationalError):
+        with closing(sqlite3.connect(f"file:{directory}/shop.sqlite?mode=ro", uri=True)) as db:
+            return [row[0] for row in db.execute("SELECT id FROM orders ORDER BY id")]
+    return []
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+@pytest.mark.asyncio
+async def test_change_pause_rename_seek_and_delete(tmp_path: Path) -> None:
+    def manifest(source: str) -> str:
+        return PIPELINE.replace("DIRECTORY", str(tmp_path)).replace("SOURCE", source)
+
+    async def flows() -> None:
+        goal = len(written(tmp_path)) + 20
+        await wait_until(lambda: len(written(tmp_path)) >= goal, "rows", timeout_seconds=60)
+
+    (tmp_path / "policy.yaml").write_text(f'connectors: ["*"]\nwrite: ["{tmp_path}"]\n')
+    with tempfile.TemporaryDirectory() as sockets:
+        async with deployed(tmp_path, routers=1) as site:
+            shared = {"CONVEYOR_DISCOVERY__SOCKETS": sockets}
+            port, unused = free_ports(2)
+            site.cluster.add_sidecar("sidecar", port, [unused], shared)
+            options = [f"--policy={tmp_path}/policy.yaml", f"--state={tmp_path}/state"]
+            site.cluster.add("host", [program("conveyor-connectors"), *options], shared)
+            assert await site.apply_documents(manifest("id: a, config: {interval: 10ms}"))
+            await site.tells("no connector host is registered", "why", "orders")
+            site.cluster.start()
+            await flows()
+
+            (tmp_path / "new.yaml").write_text(manifest("id: a, config: {interval: 20ms}"))
+            await site.tells("provided that a connector host", "plan", f"-f{tmp_path}/new.yaml")
+            assert await site.apply_documents((tmp_path / "new.yaml").read_text())
+            await site.tells("Running", "status", "orders")
+            await flows()
+            await site.conveyor("checkpoint", "trigger", "orders", "--to", f"{tmp_path}/saved")
+            await site.conveyor("pause", "orders")
+            await site.wait_for_phase("orders", "Stopped")
+            assert await site.apply_documents(manifest("id: b, renamedFrom: a"))
+            assert await site.apply_documents(manifest("id: b, config: {interval: 10ms}"))
+            await flows()
+
+            end = len(written(tmp_path)) + 2_000
+            assert await site.apply_documents(manifest(f"id: b, config: {{count: {end}}}"))
+            await site.wait_for_phase("orders", "Completed")
+            assert written(tmp_path) == list(range(end))
+
+            assert await site.apply_documents(manifest("id: b, config: {count: 5, seed: 1}"))
+            await site.tells("its positions belong to another input", "why", "orders")
+            await site.conveyor("seek", "orders", "--to", "start", "--reset-state", "--yes")
+            await site.wait_for_phase("orders", "Completed")
+            assert written(tmp_path) == sorted([*range(end), *range(5)])
+
+            async def is_gone() -> bool:
+                return not await site.registered()
+
+            await site.admin.delete("Pipeline", "orders")
+            await wait_until(is_gone, "the services to stop")
