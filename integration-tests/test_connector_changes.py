@@ -34,9 +34,9 @@ spec:
 
 def written(directory: Path) -> list[int]:
     """Return the sorted IDs in the table."""
-    with suppress(sqlite3.OperationalError):
-        with closing(sqlite3.connect(f"file:{directory}/shop.sqlite?mode=ro", uri=True)) as db:
-            return [row[0] for row in db.execute("SELECT id FROM orders ORDER BY id")]
+    url = f"file:{directory}/shop.sqlite?mode=ro"
+    with suppress(sqlite3.OperationalError), closing(sqlite3.connect(url, uri=True)) as db:
+        return [row[0] for row in db.execute("SELECT id FROM orders ORDER BY id")]
     return []
 
 
