@@ -71,16 +71,17 @@ spec:
                       pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
                     source:
                       type: string
-                      description: Name of the source service, which reads records into the pipeline.
-                      pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
+                      description: Name of the source service, which reads records into the pipeline, or `connector/TYPE`.
+                      pattern: ^(connector/)?[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
                     transform:
                       type: string
-                      description: Name of the transform service, which receives each record and emits zero or more records.
-                      pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
+                      description: Name of the transform service, which receives each record and emits zero or more records,
+                        or `connector/TYPE`.
+                      pattern: ^(connector/)?[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
                     sink:
                       type: string
-                      description: Name of the sink service, which writes records to their destination.
-                      pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
+                      description: Name of the sink service, which writes records to their destination, or `connector/TYPE`.
+                      pattern: ^(connector/)?[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
                     lookup:
                       type: string
                       description: Name of the lookup service, which is queried with each record's key. The result is added
@@ -89,10 +90,21 @@ spec:
                     parallelism:
                       type: integer
                       description: Desired number of instances; if fewer are registered, the pipeline runs with those and
-                        reports the shortfall. Defaults to all registered instances, or to one if the service has a static
-                        `endpoint`.
+                        reports the shortfall. Defaults to all registered instances, or to one for a connector and for a service
+                        with a static `endpoint`.
                       minimum: 1
                       maximum: 1024
+                    match:
+                      type: object
+                      description: For connectors, the hosts that may run the stage. Its labels override those of the service
+                        document key by key.
+                      properties:
+                        labels:
+                          type: object
+                          description: Labels that a host must have, with these values.
+                          maxProperties: 64
+                          additionalProperties:
+                            x-kubernetes-preserve-unknown-fields: true
                     retry:
                       type: object
                       description: Retry policy for records that the service fails to process. Does not apply to sources,
@@ -122,8 +134,8 @@ spec:
                           maximum: 1
                     config:
                       type: object
-                      description: String settings passed to the service with every call (`ctx.config` in Python). They override
-                        the `config` of the service document key by key.
+                      description: String settings passed to the service with every call (`ctx.config` in Python), or a connector's
+                        settings, which may be nested. They override the `config` of the service document by top-level key.
                       maxProperties: 256
                       additionalProperties:
                         x-kubernetes-preserve-unknown-fields: true
@@ -269,17 +281,17 @@ spec:
               source:
                 type: string
                 description: In the short form, the name of the source service.
-                pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
+                pattern: ^(connector/)?[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
               steps:
                 type: array
                 description: In the short form, the names of the transforms between the source and the sink, in order.
                 items:
                   type: string
-                  pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
+                  pattern: ^(connector/)?[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
               sink:
                 type: string
                 description: In the short form, the name of the sink service.
-                pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
+                pattern: ^(connector/)?[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
               renamedFrom:
                 type: object
                 description: In the short form, a mapping from the new name of each renamed source, step or sink to its previous
