@@ -19,6 +19,9 @@ class Background:
 
     Args:
         timeout: The time limit for anything that a test waits for, in seconds.
+
+    Attributes:
+        main: The task that keeps the loop running.
     """
 
     def __init__(self, timeout: float) -> None:
@@ -27,6 +30,7 @@ class Background:
 
         async def serve() -> None:
             closing = asyncio.Event()
+            self.main = asyncio.current_task()
             started.set_result((asyncio.get_running_loop(), closing))
             await closing.wait()
 

@@ -57,7 +57,7 @@ class Relay:
             asyncio.get_running_loop().remove_reader(sock.fileno())
         await self._switch("reset")
         # These tasks include the ones that set up a connection that was just accepted.
-        while others := asyncio.all_tasks() - {asyncio.current_task()}:
+        while others := asyncio.all_tasks() - {asyncio.current_task(), self._background.main}:
             await asyncio.wait(others)
         self._server.close()
 
