@@ -22,6 +22,7 @@ __all__ = [
     "Mark",
     "Secret",
     "TimeZone",
+    "listed",
     "marked",
 ]
 
@@ -69,6 +70,11 @@ def _check_zone(name: str) -> str:
 
 TimeZone = Annotated[str, AfterValidator(_check_zone)]
 """The name of a time zone, such as `Europe/Berlin`."""
+
+
+def listed(value: Any) -> Any:
+    """Read a single string as a list of one, for a pydantic `BeforeValidator`."""
+    return [value] if isinstance(value, str) else value
 
 
 def marked(config: object, mark: Mark, path: Path = ()) -> Iterator[tuple[Path, Any]]:

@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from typing import Annotated, Any
+from typing import Annotated
 
 from pydantic import BeforeValidator, Field
 
 from conveyor_connectors.connector import Connector, ConnectorType
-from conveyor_connectors.fields import DurationMs, Mark
+from conveyor_connectors.fields import DurationMs, Mark, listed
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Transform
-
-
-def _listed(value: Any) -> Any:
-    return [value] if isinstance(value, str) else value
 
 
 class Dedupe(Connector):
@@ -35,7 +31,7 @@ class Dedupe(Connector):
     key: Annotated[
         tuple[str, ...],
         Field(min_length=1),
-        BeforeValidator(_listed, json_schema_input_type=str | list[str]),
+        BeforeValidator(listed, json_schema_input_type=str | list[str]),
     ]
     """The fields that identify a row. A row with a null in one of them always passes."""
     within_ms: DurationMs

@@ -61,6 +61,8 @@ class DeltaDestination(Database):
             row creates it.
         schema: The columns to create or to add. Other new columns get their types from the rows.
         partition_by: The partition columns, if the sink creates the table.
+        merge_on: The key columns. If given, a row replaces the one with the same key instead of
+            being appended. Keys must not be null, and the edges must keep them in order.
         options: deltalake's `storage_options`. S3 needs none, because the AWS configuration
             applies.
 
@@ -76,6 +78,7 @@ class DeltaDestination(Database):
         *,
         schema: pa.Schema | None = None,
         partition_by: Sequence[str] = (),
+        merge_on: Sequence[str] = (),
         options: Mapping[str, str] | None = None,
     ) -> None:
         try:
@@ -99,7 +102,7 @@ class DeltaDestination(Database):
         self._delta, self.arrow = deltalake, pyarrow
         self._location = self._storage.url
         self._table = delta_table.OpenTable(self._location, self.notes.fingerprint, schema)
-        self._partition_by = list(partition_by)
+        self._partition_by, self._merge_on = list(partition_by), list(merge_on)
         self._turn = threading.Lock()
         self._reported: set[str] = set()
         """The untyped columns that have already been logged."""
@@ -160,7 +163,7 @@ class DeltaDestination(Database):
         return self._table.columns().empty_table() if self._table.snapshot else None
 
     def _commit(self, rows: pa.Table, number: deltalake.Transaction) -> None:
-        self._table.append(rows, number, self._partition_by)
+        self._table.append(rows, number, self._partition_by, self._merge_on)
 
     def _warn_of(self, untyped: Iterable[str]) -> None:
         for name in untyped:

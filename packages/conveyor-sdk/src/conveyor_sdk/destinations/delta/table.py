@@ -106,9 +106,13 @@ class OpenTable:
         return (self.snapshot and self.snapshot.transaction_version(application)) or 0
 
     def append(
-        self, rows: pa.Table, transaction: deltalake.Transaction, partition_by: Sequence[str]
+        self,
+        rows: pa.Table,
+        transaction: deltalake.Transaction,
+        partition_by: Sequence[str],
+        merge_on: Sequence[str] = (),
     ) -> None:
-        """Commit rows. First create the table, or add the columns that it lacks.
+        """Commit rows, merged by key if `merge_on` is given. First create or extend the table.
 
         Raises:
             Busy: Another process has created or replaced the table, or written for this stage.
@@ -127,7 +131,12 @@ class OpenTable:
                 self._expect_version(transaction.app_id, before)
         assert self.snapshot is not None
         properties = CommitProperties(app_transactions=[transaction])
-        deltalake.write_deltalake(self.snapshot, rows, mode="append", commit_properties=properties)
+        if merge_on and rows.num_rows:
+            _merge(self.snapshot, rows, merge_on, properties)
+        else:
+            deltalake.write_deltalake(
+                self.snapshot, rows, mode="append", commit_properties=properties
+            )
         self._expect_same_table()
 
     def _open(self) -> None:
@@ -196,6 +205,26 @@ class OpenTable:
     def _retry(self, reason: str) -> Busy:
         self.snapshot = None
         return Busy(f"{self._location}: {reason}", after=0.1)
+
+
+def _merge(
+    table: DeltaTable, rows: pa.Table, key: Sequence[str], properties: CommitProperties
+) -> None:
+    """Merge the last row of each key, because Delta rejects several matches for one row."""
+    spellings = {name.lower(): name for name in rows.column_names}
+    names = [spellings.get(name.lower(), name) for name in key]
+    keys = rows.select(names).rename_columns([str(place) for place in range(len(names))])
+    numbered = keys.append_column("row", pa.array(range(rows.num_rows)))
+    last = numbered.group_by(keys.column_names).aggregate([("row", "max")])["row_max"]
+    quoted = ["`" + name.replace("`", "``") + "`" for name in names]
+    merge = table.merge(
+        rows.take(last.sort()),
+        " AND ".join(f"old.{name} = new.{name}" for name in quoted),
+        source_alias="new",
+        target_alias="old",
+        commit_properties=properties,
+    )
+    merge.when_matched_update_all().when_not_matched_insert_all().execute()
 
 
 def _delta_fields(columns: Struct) -> list[deltalake.Field]:

@@ -20,6 +20,7 @@ from conveyor_sdk.destinations.s3_access import open_bucket
 
 if TYPE_CHECKING:
     from obstore import PutMode
+    from obstore.store import RetryConfig, S3Store
 
 RETRIES = 2
 """Retries per request. After that the records wait, and the pipeline's status shows the reason."""
@@ -29,17 +30,17 @@ class ObjectBucket:
     """An `ObjectStore` in an S3 bucket. It connects on first use.
 
     Args:
-        url: `s3://BUCKET/PREFIX?endpoint=URL&region=NAME`. Only the bucket is required.
+        url: `s3://BUCKET/PREFIX?endpoint=URL&region=NAME`. Only the bucket is required. It may also
+            be an open store.
 
     Raises:
         ValueError: The URL is invalid, or the endpoint's credentials are missing.
     """
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str | S3Store) -> None:
+        retries: RetryConfig = {"max_retries": RETRIES, "retry_timeout": timedelta(seconds=10)}
         try:
-            self._store = open_bucket(
-                url, {}, {"max_retries": RETRIES, "retry_timeout": timedelta(seconds=10)}
-            )
+            self._store = open_bucket(url, {}, retries) if isinstance(url, str) else url
         except exceptions.BaseError as error:
             raise ValueError(f"{storage_error_text(error):.500}") from error
         self._knows_conditions = False

@@ -61,6 +61,7 @@ class ObjectStoreDestination(Database):
         location: A directory, which is created if needed, or `s3://BUCKET/PREFIX`. The URL accepts
             the query parameters `endpoint=URL`, for an S3-compatible server, and `region=NAME`.
             Credentials come from the standard AWS configuration.
+        store: The storage to use instead of opening `location`, which then only names it.
 
     Raises:
         DefinitionError: The location is invalid, or the extra `s3` is not installed.
@@ -68,8 +69,8 @@ class ObjectStoreDestination(Database):
 
     keeps_answers = False
 
-    def __init__(self, location: str | Path) -> None:
-        self._store = _store_at(location)
+    def __init__(self, location: str | Path, *, store: ObjectStore | None = None) -> None:
+        self._store = _store_at(location) if store is None else store
         self._columns = StoredColumns(self._store)
         self._location = str(location)
         self._turn = threading.Lock()
@@ -163,11 +164,14 @@ class ObjectStoreDestination(Database):
     def _publish(self, manifest: Manifest, *, tidy: bool) -> None:
         """Move a commit's objects to their final names. With `tidy`, also remove orphans."""
         for staged, name in manifest.moves():
-            self._store.move(staged, name)
+            self._store.move(staged, self._final_key(name))
         if tidy:
             with suppress(OSError):  # Orphans are harmless until the next scan.
                 for key in filter(manifest.outdates, self._store.keys(OWN)):
                     self._store.remove(key)
+
+    def _final_key(self, name: str) -> str:
+        return name
 
     @contextmanager
     def _faults(self) -> Iterator[None]:

@@ -1,0 +1,91 @@
+"""A transactional sink that takes tables as they are, and JSON records unparsed.
+
+The SDK would convert records to a table, in which an omitted field is a null and a long decimal is
+a float. The SDK still deduplicates, orders retries and isolates the rows that a handler rejects.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from itertools import groupby
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+
+from conveyor_connectors.stage import Stage
+from conveyor_sdk import Reject, Sink
+from conveyor_sdk.destinations.database import Database
+from conveyor_sdk.handlers.calls.called_service import Limits
+from conveyor_sdk.handlers.calls.record_requests import RecordsRequest
+from conveyor_sdk.handlers.definition import Options
+from conveyor_sdk.handlers.tabular.batches import Batch, BatchReader, Indexes
+from conveyor_sdk.handlers.tabular.options import TableOptions
+from conveyor_sdk.handlers.tabular.sinks import DatabaseTableSink
+from conveyor_sdk.wire import record_pb2
+
+_PAYLOADS = pa.schema({"\0payload": pa.large_binary()})
+_ARROW_START = b"\xff\xff\xff\xff"
+
+
+class _Reader(BatchReader):
+    """Reads consecutive JSON records as one batch with a column of their payloads."""
+
+    def read(
+        self,
+        request: RecordsRequest,
+        places: Sequence[int],
+        errors: dict[int, BaseException],
+        ignored: Mapping[int, Indexes] | None = None,
+    ) -> list[Batch]:
+        payloads, batches = request.payloads, []
+        records: list[record_pb2.Record] = []
+        for is_arrow, group in groupby(places, lambda at: payloads[at][:4] == _ARROW_START):
+            run = list(group)
+            if is_arrow:
+                batches += super().read(request, run, errors, ignored)
+                continue
+            others = request.others or [b""] * len(payloads)
+            records = records or list(map(record_pb2.Record.FromString, others))
+            for is_table, part in groupby(run, lambda at: records[at].HasField("table")):  # noqa: B023
+                some = list(part)
+                if is_table:  # The SDK reports the damaged payload.
+                    batches += super().read(request, some, errors, ignored)
+                else:
+                    table = pa.table([[payloads[at] for at in some]], schema=_PAYLOADS)
+                    zeros = np.zeros(len(some), np.int64)
+                    batches.append(Batch(table, np.array(some), zeros, records))
+        return batches
+
+
+class _Service(DatabaseTableSink):
+    def value_of(self, batch: Batch) -> object:
+        return batch
+
+
+def batch_sink(
+    stage: Stage, destination: Database, write: Callable[[Batch, Any], None], target: str
+) -> Sink:
+    """Return a sink that calls `write(batch, db)`, and that closes its destination.
+
+    A `ValueError` rejects the rows that cause it, with `target` at the start of the reason.
+    """
+
+    def handle(table: pa.Table, db: Any) -> None:
+        try:
+            write(table, db)  # The annotation selects a table sink; see `value_of`.
+        except ValueError as error:
+            raise Reject(f"{target}: {error}") from None
+
+    stage.resources.push_async_callback(asyncio.to_thread, destination.close)
+    service = _Service(handle, Options(stage.service), Limits(), destination, TableOptions())
+    service.reader = _Reader(None, joins_tables=True, splits_headers=False)
+    return service
+
+
+def json_records(batch: Batch) -> tuple[list[bytes], list[record_pb2.Record]] | None:
+    """Return the payloads and the metadata of a batch of records, or None if it is a table."""
+    if batch.is_of_tables or batch.received.schema != _PAYLOADS:
+        return None
+    return batch.received[0].to_pylist(), [batch.records[place] for place in batch.inputs]

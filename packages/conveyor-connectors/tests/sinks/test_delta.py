@@ -1,0 +1,36 @@
+import pyarrow as pa
+import pytest
+from deltalake import DeltaTable, QueryBuilder
+
+from conveyor_connectors.sinks.delta import DeltaSink
+from conveyor_connectors.testing import SinkConformance, write_sink
+
+
+def rows_in(path, options=None):
+    if not DeltaTable.is_deltatable(str(path), options):
+        return []
+    table = DeltaTable(str(path), storage_options=options)
+    return pa.table(QueryBuilder().register("t", table).execute("SELECT * FROM t")).to_pylist()
+
+
+@pytest.mark.long
+class TestDeltaSink(SinkConformance):
+    connector, promises = DeltaSink, ("transactional", "idempotent", "paths")
+
+    def create(self, place):
+        return {"path": str(place.directory / "table")}
+
+    def read(self, place):
+        return rows_in(place.directory / "table")
+
+
+def test_a_merge_keeps_the_last_row_of_each_key_once(tmp_path):
+    config = {"path": str(tmp_path / "table"), "mode": "merge", "key": "Order no"}
+    first = [{"Order no": 1, "n": 1}, {"Order no": 2, "n": 2}, {"Order no": 1, "n": 3}, {"n": 4}]
+    (letter,) = write_sink(DeltaSink, config, tmp_path, first).dead_letters
+    assert "'Order no' is missing or null" in letter.reason
+    later = pa.table({"Order no": [2, 3], "n": [5, 6], "new": ["a", "b"]})
+    write_sink(DeltaSink, config, tmp_path, [later], first=4)
+    write_sink(DeltaSink, config, tmp_path, first[:3])  # A redelivery must not restore old rows.
+    rows = sorted(tuple(row.values()) for row in rows_in(tmp_path / "table"))
+    assert rows == [(1, 3, None), (2, 5, "a"), (3, 6, "b")]
