@@ -85,8 +85,8 @@ def test_a_manifest_and_its_files_are_a_whole_project(tmp_path: Path) -> None:
     (tmp_path / "inbox/b.csv").write_text("id,quantity,card\n009,many,4111\n010,5,5555\n")
     with running(tmp_path, signal.SIGINT) as wait_for:
         wait_for(lambda: "Completed" in said(tmp_path))
+        wait_for(lambda: "4 read, 2 written, 1 filtered, 1 dead letter" in said(tmp_path))
     assert orders(tmp_path) == [("007", 2), ("010", 5)]
-    assert "4 read, 2 written, 1 filtered, 1 dead letter" in said(tmp_path)
     assert "warning" not in said(tmp_path)
 
 

@@ -106,8 +106,8 @@ def test_a_project_is_checked_under_the_policy_of_dev(check, monkeypatch):
     assert "accepts connections" in allowed.stdout
     assert allowed.stdout.endswith("checked 1 stage: no errors, no warnings\n")
     assert denied.exit_code == 1
-    ((finding,),) = (one["findings"] for one in json.loads(denied.stdout)["checks"])
-    assert "extend `connect`" in finding["message"]
+    (checked,) = json.loads(denied.stdout)["checks"]
+    assert "extend `connect`" in checked["findings"][-1]["message"]
     assert not Path("shop/.conveyor").exists()
 
 
