@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime
 from decimal import Decimal
+from functools import lru_cache
 from typing import Any
 
 import numpy as np
@@ -37,6 +38,12 @@ def portable_type(kind: pa.DataType) -> str:
         return known.get(kind.extension_name) or portable_type(kind.storage_type)
     if types.is_dictionary(kind) or types.is_run_end_encoded(kind):
         return portable_type(kind.value_type)
+    return "json" if types.is_nested(kind) else _scalar_type(kind)
+
+
+@lru_cache(maxsize=256)
+def _scalar_type(kind: pa.DataType) -> str:
+    types = pa.types
     if types.is_decimal(kind):
         is_plain = 0 <= kind.scale <= kind.precision
         return f"decimal({kind.precision},{kind.scale})" if is_plain else "decimal"
@@ -51,7 +58,6 @@ def portable_type(kind: pa.DataType) -> str:
         "boolean": types.is_boolean,
         "date": types.is_date,
         "time": types.is_time,
-        "json": types.is_nested,
         "binary": lambda one: "binary" in str(one),
     }
     return next((name for name, test in tests.items() if test(kind)), "text")
