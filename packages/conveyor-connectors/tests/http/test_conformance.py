@@ -99,8 +99,11 @@ class TestWebhooks(PushConformance):
     connector, promises = HttpSource, ("push", "addresses", "secrets")
 
     def create(self, place):
-        with socket.create_server(("127.0.0.1", 0)) as probe:
-            address = f"127.0.0.1:{probe.getsockname()[1]}"
+        # A socket that is bound but not listening reserves the port, and lets the source bind it.
+        holder = place.resources.enter_context(socket.socket())
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        holder.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{holder.getsockname()[1]}"
         return {"listen": address, "signature": {"secret": TOKEN}}
 
     def send(self, place, rows):
