@@ -55,7 +55,7 @@ STAGES = [
         "cache": "60s",
         "miss": "pass",
     },
-    {"id": "c", "transform": "c", "renamedFrom": "d"},
+    {"id": "c", "transform": "connector/c", "renamedFrom": "d", "match": {"labels": {"a": "b"}}},
 ]
 EDGES = [
     {
@@ -95,6 +95,7 @@ DOCUMENTS: dict[str, dict[str, Any]] = {
         "timeout": "30s",
         "batch": {"records": 10},
     },
+    "Transform": {"connector": "map"},
     "Sink": {"declares": {"idempotent": True, "transactional": True, "preparedTimeout": "1d"}},
     "Namespace": {
         "quota": {"pipelines": 1, "sidecars": 1, "services": 1, "groups": 1, "documents": "1MiB"}

@@ -312,10 +312,10 @@ def test_a_pipeline_that_fails_takes_no_other_one_with_it(
     before = dict(book.parts)
     made = head_message
 
-    def fails(record: PipelineRecord, *rest: Any) -> table_pb2.TablePipeline:
+    def fails(record: PipelineRecord, *rest: Any, **more: Any) -> table_pb2.TablePipeline:
         if record.pipeline_id == "default/one":
             raise ValueError("a mistake")
-        return made(record, *rest)
+        return made(record, *rest, **more)
 
     monkeypatch.setattr("conveyor_router.sidecars.table_parts.head_message", fails)
     world.pipeline("one", 1)

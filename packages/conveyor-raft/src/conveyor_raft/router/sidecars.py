@@ -100,7 +100,7 @@ def register_sidecar(state: RouterState, command: RegisterSidecar, moment: Momen
             labels=dict(sorted(command.labels.items())),
             version=command.version,
             service_ids=tuple(sorted(offer.service_id for offer in mine)),
-            host=command.host and _host_record(command.host),
+            host=_host_record(command.host) if command.host else None,
             lease_ms=command.lease_ms,
             draining=old is not None and old.draining and old.boot_id == command.boot_id,
             registered_ms=moment.timestamp_ms if old is None else old.registered_ms,

@@ -9,6 +9,7 @@ from conveyor_registry.model.document import CONFIG_ENTRIES_MAX, Absent, check_c
 from conveyor_registry.model.nested_config import flatten
 
 DEPTH_MAX = 16
+_NOT_NULL = {"type": ["string", "number", "boolean", "array", "object"]}
 
 
 def _check_value(value: Any) -> Any:
@@ -58,9 +59,13 @@ NestedConfig = Annotated[
     WithJsonSchema(
         {
             "type": ["object", "null"],
-            "additionalProperties": {"type": ["string", "number", "boolean", "array", "object"]},
+            "additionalProperties": {
+                **_NOT_NULL,
+                "items": _NOT_NULL,
+                "additionalProperties": _NOT_NULL,
+            },
             "maxProperties": CONFIG_ENTRIES_MAX,
         }
     ),
 ]
-"""A configuration as written. The limits of `Config` apply to its flattened form."""
+"""A configuration as written: at most 256 strings and 65,536 characters, once flattened."""

@@ -10,19 +10,17 @@ import hashlib
 import json
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Annotated, Any, Literal, Self
+from typing import Any, Literal, Self
 
 from pydantic import (
-    AfterValidator,
     Field,
     GetCoreSchemaHandler,
     GetJsonSchemaHandler,
     ValidationError,
-    WithJsonSchema,
 )
 from pydantic_core import CoreSchema, core_schema
 
-from conveyor_registry.model.name_fields import TEXTS_SCHEMA, Labels, Name
+from conveyor_registry.model.name_fields import Labels, Name
 from conveyor_registry.model.names import DEFAULT_NAMESPACE, DocumentKey
 from conveyor_registry.model.policies import ManifestPart
 from conveyor_registry.model.problem import DocumentRefused, Problem
@@ -172,11 +170,3 @@ class _Absent:
 
 Absent = _Absent()
 """An annotation that reads a key without a value (`config:`) as an empty mapping."""
-
-Config = Annotated[
-    dict[str, str],
-    Absent,
-    AfterValidator(check_config_size),
-    WithJsonSchema(TEXTS_SCHEMA | {"maxProperties": CONFIG_ENTRIES_MAX}),
-]
-"""A service's configuration: at most 256 string entries and 65,536 characters in total."""
