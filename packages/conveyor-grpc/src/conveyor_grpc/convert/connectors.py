@@ -79,7 +79,7 @@ def _stages(
                 pipeline=entry.pipeline,
                 stage=stage.id,
                 service=hosted.service,
-                connector=stage.connector(document),
+                connector=stage.connector(document) or "",
                 kind=KIND_OF_TYPE[ServiceType(stage.kind)],
                 config_digest=hosted.config_digest,
                 written_config=stage.resolved(document).config,

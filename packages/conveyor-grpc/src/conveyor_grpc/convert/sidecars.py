@@ -80,7 +80,7 @@ def sidecar_message(
         labels=record.labels,
         version=record.version,
         worker_of=record.worker_of,
-        connectors=record.host and host_message(record.host),
+        connectors=host_message(record.host) if record.host else None,
         service_ids=record.service_ids,
         health=MESSAGE_OF_HEALTH[record.health],
         health_reason=record.health_reason,

@@ -391,7 +391,7 @@ class Matcher:
         """
         recorded = self._facts.pipelines.get(pipeline.id)
         fresh = {document.key: document for document in extra}
-        found = []
+        found: list[ServiceTraits] = []
         for stage in pipeline.stages:
             key = DocumentKey(stage.kind, pipeline.namespace, stage.service)
             document = fresh.get(key) or self.document(

@@ -23,7 +23,7 @@ from conveyor_raft.router.commands import SingleCommand
 from conveyor_registry.core.ends_of_input import EndsOfInput
 from conveyor_registry.core.entries import lists
 from conveyor_registry.core.handover import HandOver, surplus_of
-from conveyor_registry.core.hosting import PipelineHosts
+from conveyor_registry.core.hosting import PipelineHosts, StageHosts
 from conveyor_registry.core.load import Load
 from conveyor_registry.core.matching import (
     PARSED_MAX,
@@ -36,7 +36,12 @@ from conveyor_registry.core.observations import Observations
 from conveyor_registry.core.placement import place
 from conveyor_registry.core.reasons import pointed_out, why_missing, why_short
 from conveyor_registry.core.sources import SourcePartitions
-from conveyor_registry.core.stage_databases import databases_of, databases_seen, recording
+from conveyor_registry.core.stage_databases import (
+    StageDatabase,
+    databases_of,
+    databases_seen,
+    recording,
+)
 from conveyor_registry.core.stage_needs import unmet_needs
 from conveyor_registry.core.stage_origins import StageOrigin, origins_of
 from conveyor_registry.core.tick_partitions import tick_commands
@@ -162,8 +167,9 @@ class PipelineSteps:
         origins = origins_of(self._state, self._record, {one: candidates[one] for one in sources})
         databases = databases_of(self._state, self._record, pipeline, candidates)
         candidates |= {stage: one.admitted for stage, one in (origins | databases).items()}
-        filters = (*hosts.stages.items(), *origins.items(), *databases.items())
-        left_out = {stage: reason for stage, one in filters if (reason := one.reason)}
+        filters: tuple[Mapping[str, StageHosts | StageOrigin | StageDatabase], ...]
+        filters = (hosts.stages, origins, databases)
+        left_out = {o: why for some in filters for o, one in some.items() if (why := one.reason)}
         placement = self._place(pipeline, candidates, sources)
         resumed = self._resume(sources, placement)
         read = [
