@@ -54,7 +54,7 @@ class Site:
         self.directory = directory = cluster.directory
         (directory / "secrets").mkdir()
         (directory / "policy.yaml").write_text(POLICY.format(directory=directory))
-        shared = {"CONVEYOR_DISCOVERY__SOCKETS": sockets, "CONVEYOR_LOCAL_TOKEN": "t" * 32}
+        shared = {"CONVEYOR_DISCOVERY__SOCKETS": sockets}
         port, unused = free_ports(2)
         own = {"CONVEYOR_SECRETS_DIR": str(directory / "secrets")}
         self.sidecar = cluster.add_sidecar("sidecar", port, [unused], shared | own)
@@ -87,7 +87,8 @@ class Site:
 
 
 @pytest_asyncio.fixture
-async def site(tmp_path: Path) -> AsyncIterator[Site]:
+async def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Site]:
+    monkeypatch.setenv("CONVEYOR_LOCAL_TOKEN", "t" * 32)
     with tempfile.TemporaryDirectory() as sockets:
         async with deployed(tmp_path, routers=1) as deployment:
             yield Site(deployment, sockets)

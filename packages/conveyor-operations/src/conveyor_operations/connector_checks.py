@@ -82,7 +82,7 @@ async def check_connectors(
             for pipeline in pipelines
             if pipeline.metadata.namespace == namespace
             for name, stage, connector in _connectors(pipeline, services)
-            for host in _fitting(hosts, connector) or [None]
+            for host in _fitting(hosts, connector)
         ]
         for result in await asyncio.gather(*checks, return_exceptions=True):
             if isinstance(result, BaseException):
@@ -118,10 +118,12 @@ def _kind(connector: StageConnector) -> info_pb2.Kind.ValueType:
     return info_pb2.Kind.Value(f"KIND_{connector.kind.upper()}")
 
 
-def _fitting(hosts: Sequence[Sidecar], connector: StageConnector) -> list[Sidecar]:
-    """Return the hosts that can run a stage, or else those that can say why they cannot."""
+def _fitting(hosts: Sequence[Sidecar], connector: StageConnector) -> Sequence[Sidecar | None]:
+    """Return the hosts that can run a stage, else those that can say why not, else `[None]`."""
     fitting = [one for one in hosts if offer_fits(one.connectors, connector)]
     runnable = info_pb2.OfferedConnector(name=connector.name, kind=_kind(connector))
+    if not fitting:
+        return [None]
     return [one for one in fitting if runnable in one.connectors.types] or fitting
 
 
