@@ -1,8 +1,8 @@
-"""Joins small pieces of one format into files. A change of columns starts a new file."""
+"""Joins small pieces of one format into files. A new CSV header starts a new file."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 
 import pyarrow as pa
@@ -20,7 +20,7 @@ def joined(pieces: Iterable[Piece], compression: str | None) -> Iterator[Piece]:
     for _, alike in groupby(pieces, _layout):
         names, contents = zip(*alike, strict=True)
         if names[0].endswith(".parquet"):
-            yield names[0], _parquet(contents, compression)
+            yield from _parquet_files(names, contents, compression)
             continue
         start = _header_length(contents[0]) if names[0].endswith(".csv") else 0
         text = b"".join([contents[0], *(content[start:] for content in contents[1:])])
@@ -34,8 +34,6 @@ def _layout(piece: Piece) -> object:
     """Return what the pieces of one file have in common."""
     name, content = piece
     directory, suffix = name.rpartition("/")[0], name.rpartition(".")[2]
-    if suffix == "parquet":
-        return directory, suffix, parquet.read_schema(pa.BufferReader(content))
     return directory, suffix, content[: _header_length(content)] if suffix == "csv" else b""
 
 
@@ -46,14 +44,25 @@ def _header_length(content: bytes) -> int:
     return end
 
 
-def _parquet(contents: tuple[bytes, ...], compression: str | None) -> bytes:
+def _parquet_files(
+    names: Sequence[str], contents: Sequence[bytes], compression: str | None
+) -> list[Piece]:
+    try:
+        return [(names[0], _parquet(contents, compression))]
+    except (pa.ArrowInvalid, pa.ArrowTypeError, pa.ArrowNotImplementedError):  # The types conflict.
+        return list(zip(names, contents, strict=True))
+
+
+def _parquet(contents: Sequence[bytes], compression: str | None) -> bytes:
     file = pa.BufferOutputStream()
-    schema = parquet.read_schema(pa.BufferReader(contents[0]))
+    schema = pa.unify_schemas([parquet.read_schema(pa.BufferReader(one)) for one in contents])
     with parquet.ParquetWriter(file, schema, compression=compression or "snappy") as writer:
         group: list[pa.Table] = []
         for count, content in enumerate(contents, 1):
             group.append(parquet.ParquetFile(pa.BufferReader(content)).read())
             if count == len(contents) or sum(one.nbytes for one in group) >= ROW_GROUP_BYTES:
-                writer.write_table(pa.concat_tables(group))
+                writer.write_table(
+                    pa.concat_tables([schema.empty_table(), *group], promote_options="default")
+                )
                 group = []
     return bytes(file.getvalue())

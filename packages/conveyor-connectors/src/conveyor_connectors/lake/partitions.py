@@ -63,9 +63,8 @@ def _directory(row: Mapping[str, Any], partition_by: Sequence[str]) -> str:
         value = row[column]
         if isinstance(value, dict | list | bytes):
             raise ValueError(f"the partition column {column!r} cannot be nested or binary")
-        path += (
-            f"{quote(column, safe='')}={NULL if value is None else quote(text_of(value), safe='')}/"
-        )
+        text = NULL if value is None else quote(text_of(value), safe="")
+        path += f"{quote(column, safe='')}={text}/"
     return path
 
 

@@ -21,7 +21,7 @@ class FilesSink(Location, Connector):
 
     Records are committed in small pieces below `_conveyor`, and become visible when those are
     rolled into a complete file: by size, by age, at the end of a bounded input, and when the stage
-    stops. Readers never see a partial file or a duplicate. A new column starts a new file.
+    stops. Readers never see a partial file or a duplicate. Later files may have more columns.
 
     Give each stage a path of its own. An S3 server must support conditional writes.
     """
@@ -35,7 +35,7 @@ class FilesSink(Location, Connector):
     compression: Literal["none", "gzip", "zstd"] | None = None
     """Defaults to Snappy for Parquet, and otherwise to none."""
     partition_by: tuple[str, ...] = ()
-    """Columns whose values name the directories, as in `country=DE/`. The files keep the columns."""
+    """Columns whose values name the directories, as in `country=DE/`. Files keep these columns."""
     name: Annotated[str, Field(pattern=r"^[A-Za-z0-9][A-Za-z0-9_-]{0,63}$"), Mark.ADVANCED] = "part"
     """The start of each file's name."""
     max_size: Annotated[ByteCount, Within("1KiB", "1GiB")] = 64 << 20
