@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import click
+from pydantic import BaseModel
 
 from conveyor_config import SCHEMA_KINDS, RouterSettings, SidecarSettings, json_schema, variables
 
@@ -101,10 +102,10 @@ def _connector_keys() -> Iterator[tuple[str, bool]]:
     from conveyor_connectors.policy import Policy  # noqa: PLC0415
 
     catalog = Catalog()
-    models = {
+    models: dict[str, type[BaseModel]] = {
         f"{kind}:connector/{name}": catalog.load(name, kind) for name, kind in catalog.names()
     }
-    for name, model in (*models.items(), ("policy", Policy)):
+    for name, model in {**models, "policy": Policy}.items():
         schema = config_schema(model)
         yield from _keys(schema, schema.get("$defs", {}), name, ())
 

@@ -7,7 +7,7 @@ spec:
     - id: topic
       source: connector/kafka
       config:
-        brokers: ["localhost:9092"]
+        brokers: localhost:9092
         topic: orders
     - id: table
       sink: connector/postgres
