@@ -8,7 +8,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
-from harness.deployment import deployed
+from harness.deployment import Deployment, deployed
 
 from conveyor_cli.processes import free_ports, program, wait_until
 
@@ -40,6 +40,36 @@ def written(directory: Path) -> list[int]:
     return []
 
 
+def add_host(site: Deployment, sockets: str, policy: str) -> None:
+    """Add a sidecar and its host, which the caller starts."""
+    directory, shared = site.cluster.directory, {"CONVEYOR_DISCOVERY__SOCKETS": sockets}
+    (directory / "policy.yaml").write_text(f'connectors: ["*"]\n{policy}\n')
+    port, unused = free_ports(2)
+    site.cluster.add_sidecar("sidecar", port, [unused], shared | {"PASSWORD": "marked-4711"})
+    options = [f"--policy={directory}/policy.yaml", f"--state={directory}/state"]
+    site.cluster.add("host", [program("conveyor-connectors"), *options], shared)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+@pytest.mark.asyncio
+async def test_why_names_the_database_error_that_keeps_a_stage_from_starting(
+    tmp_path: Path,
+) -> None:
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    config = f'{{url: "postgresql://writer@{address}/shop", password: "${{env:PASSWORD}}"}}'
+    manifest = PIPELINE.replace("SOURCE", "id: a").replace("sqlite\n", "postgres\n")
+    manifest = manifest.replace("{path: DIRECTORY/shop.sqlite, table: unused}", config)
+    with tempfile.TemporaryDirectory() as sockets:
+        async with deployed(tmp_path, routers=1) as site:
+            add_host(site, sockets, f'connect: ["{address}"]')
+            site.cluster.start()
+            assert await site.apply_documents(manifest)
+            said = await site.tells("its database yet (", "why", "orders", timeout_seconds=120)
+    assert "refused" in said
+    assert "marked-" not in said
+
+
 @pytest.mark.long
 @pytest.mark.timeout(300)
 @pytest.mark.asyncio
@@ -51,14 +81,9 @@ async def test_change_pause_rename_seek_and_delete(tmp_path: Path) -> None:
         goal = len(written(tmp_path)) + 20
         await wait_until(lambda: len(written(tmp_path)) >= goal, "rows", timeout_seconds=60)
 
-    (tmp_path / "policy.yaml").write_text(f'connectors: ["*"]\nwrite: ["{tmp_path}"]\n')
     with tempfile.TemporaryDirectory() as sockets:
         async with deployed(tmp_path, routers=1) as site:
-            shared = {"CONVEYOR_DISCOVERY__SOCKETS": sockets}
-            port, unused = free_ports(2)
-            site.cluster.add_sidecar("sidecar", port, [unused], shared)
-            options = [f"--policy={tmp_path}/policy.yaml", f"--state={tmp_path}/state"]
-            site.cluster.add("host", [program("conveyor-connectors"), *options], shared)
+            add_host(site, sockets, f'write: ["{tmp_path}"]')
             assert await site.apply_documents(manifest("id: a, config: {interval: 10ms}"))
             await site.tells("no connector host is registered", "why", "orders")
             site.cluster.start()

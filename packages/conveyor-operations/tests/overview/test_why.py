@@ -402,7 +402,7 @@ def test_a_trickle_does_not_read_as_zero() -> None:
 @pytest.mark.parametrize(
     ("said", "cause"),
     [
-        ("waits: connector host h cannot run its config: a; b", "connector host h cannot run"),
+        ("waits: connector host h reports: a; b", "connector host h reports"),
         ("is starting on connector host h", "it is starting on connector host h"),
         ("waits: its positions belong to another input. Seek", "its positions belong to"),
     ],

@@ -209,9 +209,7 @@ def test_only_the_current_config_is_called(world, running: Hosts) -> None:
     running.traits["out"] = {"problem": "key: no such column", "health": "Unhealthy"}
     running.build()
     assert not world.owners("out")
-    assert world.phase()[1] == (
-        "stage 'out' waits: connector host a cannot run its config: key: no such column"
-    )
+    assert world.phase()[1] == ("stage 'out' waits: connector host a reports: key: no such column")
     running.traits.clear()
     running.build()
     assert (world.phase(), world.owners("src")) == (RUNNING, before)
@@ -252,6 +250,9 @@ def test_the_guarantee_is_checked_once_the_services_exist(world, hosts: Hosts) -
     hosts.build()
     assert world.phase()[0] is PipelinePhase.PENDING
     assert "requires stage 'out' to declare transactional" in world.phase()[1]
+    hosts.traits["out"] = {"transactional": True, "database": "?", "database_problem": "no login"}
+    hosts.build()
+    assert "has not connected to its database yet (no login)" in world.phase()[1]
     hosts.traits["out"] = {"transactional": True, "database": "db"}
     hosts.build()
     assert world.phase() == RUNNING

@@ -125,6 +125,7 @@ def offer_of(
         needs_stable_offsets=description.needs_stable_offsets,
         config_digest=description.config_digest,
         problem=description.problem[:1_024],
+        database_problem=description.database_problem[:1_024],
         uses_local_paths=description.uses_local_paths,
         push=description.push,
         concurrency_max=description.concurrency_max,
@@ -185,6 +186,7 @@ def description_message(record: ServiceRecord) -> info_pb2.ServiceDescription:
         needs_stable_offsets=record.needs_stable_offsets,
         config_digest=record.config_digest,
         problem=record.problem,
+        database_problem=record.database_problem,
         uses_local_paths=record.uses_local_paths,
         push=record.push,
     )

@@ -30,6 +30,7 @@ CONNECTOR_TRAITS = (
     "needs_stable_offsets",
     "config_digest",
     "problem",
+    "database_problem",
     "uses_local_paths",
 )
 """Those traits, as fields of `ServiceOffer` and `ServiceRecord`."""

@@ -115,6 +115,7 @@ class ServiceOffer(Part):
     needs_stable_offsets: bool = False
     config_digest: Text = ""
     problem: Reason = ""
+    database_problem: Reason = ""
     uses_local_paths: bool = False
     push: bool = False
     concurrency_max: Count = 0

@@ -117,6 +117,8 @@ class ServiceRecord:
     """For connectors, the digest of the configuration that the service was built from."""
     problem: str = ""
     """For connectors, why the host rejected the configuration."""
+    database_problem: str = ""
+    """For connectors, why the service has not reached its database."""
     uses_local_paths: bool = False
     push: bool = False
     """For sources, whether records are pushed to the sidecar instead of read from partitions."""

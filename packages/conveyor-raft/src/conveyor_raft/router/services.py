@@ -72,6 +72,7 @@ def record_of(
         needs_stable_offsets=offer.needs_stable_offsets,
         config_digest=offer.config_digest,
         problem=offer.problem,
+        database_problem=offer.database_problem,
         uses_local_paths=offer.uses_local_paths,
         push=offer.push,
         concurrency_max=offer.concurrency_max,

@@ -61,7 +61,7 @@ def _no_type(connector: StageConnector, hosts: Sequence[SidecarRecord]) -> str:
 def rejected(stage: str, one: Candidate, *, alone: bool) -> str:
     """Return why a host does not run a stage's configuration. `alone` means that no other does."""
     start = f"stage {stage!r} {'waits:' if alone else 'leaves out a host:'}"
-    return f"{start} connector host {one.sidecar_id} cannot run its config: {one.service.problem}"
+    return f"{start} connector host {one.sidecar_id} reports: {one.service.problem}"
 
 
 def ambiguous(hosts: Sequence[str], wanted: int) -> str:

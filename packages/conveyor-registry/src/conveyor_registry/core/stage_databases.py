@@ -122,9 +122,10 @@ class StageDatabase:
         if not said or said == self._copy:
             return ""
         if said == NOT_REACHED:
-            return (
-                "" if self._recorded and not self._copy else "has not connected to its database yet"
-            )
+            if self._recorded and not self._copy:
+                return ""
+            cause = one.service.database_problem
+            return f"has not connected to its database yet{f' ({cause})' if cause else ''}"
         if name_of(said) == self._stage.abandon_database:
             return f"has the abandoned database {name_of(said)}"
         if name_of(said) != self.name:

@@ -25,6 +25,7 @@ from conveyor_sdk._runtime.streams.stream_calls import StreamedCall
 from conveyor_sdk._runtime.workers import Workers
 from conveyor_sdk.carrier import LINEAGE_BYTES
 from conveyor_sdk.context import context_of
+from conveyor_sdk.destinations.database_name import NOT_REACHED
 from conveyor_sdk.errors import Busy
 from conveyor_sdk.handlers.calls.call_parts import (
     Part,
@@ -36,7 +37,7 @@ from conveyor_sdk.handlers.calls.call_parts import (
 )
 from conveyor_sdk.handlers.calls.call_time import CallTime, halved
 from conveyor_sdk.handlers.calls.called_service import CalledService, MalformedCall
-from conveyor_sdk.handlers.calls.failures import handler_errors, kind_of
+from conveyor_sdk.handlers.calls.failures import handler_errors, kind_of, valid_text
 from conveyor_sdk.handlers.calls.record_requests import SinkRequest, TransformRequest
 from conveyor_sdk.handlers.definition import Service
 from conveyor_sdk.handlers.lookups import Lookup
@@ -46,6 +47,7 @@ from conveyor_sdk.handlers.sources import Source
 from conveyor_sdk.handlers.transactional.database_service import DatabaseService
 from conveyor_sdk.handlers.transforms import Transform
 from conveyor_sdk.process.cancellation import start_call
+from conveyor_sdk.process.redaction import redacted
 from conveyor_sdk.wire import (
     info_pb2,
     info_pb2_grpc,
@@ -365,7 +367,10 @@ class ServiceDescribed:
     async def _describe(self) -> info_pb2.ServiceDescription:
         description = await self._service.describe()
         if isinstance(self._service, DatabaseService):
-            description.database = await self._service.database_name.said()
+            name = self._service.database_name
+            description.database = await name.said()
+            if description.config_digest and description.database == NOT_REACHED:
+                description.database_problem = valid_text(redacted(name.trouble))
         return description
 
 

@@ -54,6 +54,11 @@ class DatabaseName:
         self._reading: Future[None] | None = None
         self._trouble = ""
 
+    @property
+    def trouble(self) -> str:
+        """The error of the last attempt to read the name, or an empty string."""
+        return self._trouble
+
     async def said(self) -> str:
         """Return the name for `Describe` without a long wait. Empty if the database has none.
 

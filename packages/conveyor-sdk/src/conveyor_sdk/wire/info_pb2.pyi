@@ -232,6 +232,7 @@ class ServiceDescription(_message.Message):
     ADVANCES_WHEN_IDLE_FIELD_NUMBER: _builtins.int
     CONFIG_DIGEST_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
+    DATABASE_PROBLEM_FIELD_NUMBER: _builtins.int
     ORIGIN_FIELD_NUMBER: _builtins.int
     HEARS_EARLY_FIELD_NUMBER: _builtins.int
     NEEDS_ORDER_FIELD_NUMBER: _builtins.int
@@ -292,6 +293,8 @@ class ServiceDescription(_message.Message):
     """Connectors only: the `ConnectorStage.config_digest` that the service was built from."""
     problem: _builtins.str
     """Connectors only: why the configuration was rejected. The service must not be called."""
+    database_problem: _builtins.str
+    """Connectors only: why `database` is `?`, such as a wrong password. It contains no secret."""
     origin: _builtins.str
     """Sources only: identifies the input, such as a topic or a table. At most 256 characters. If it
     differs from that of the stored positions, the stage waits for a seek. Empty means unknown.
@@ -349,6 +352,7 @@ class ServiceDescription(_message.Message):
         advances_when_idle: _builtins.bool = ...,
         config_digest: _builtins.str = ...,
         problem: _builtins.str = ...,
+        database_problem: _builtins.str = ...,
         origin: _builtins.str = ...,
         hears_early: _builtins.bool = ...,
         needs_order: _builtins.bool = ...,
@@ -357,7 +361,7 @@ class ServiceDescription(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["call_timeout", b"call_timeout", "prepared_timeout", b"prepared_timeout"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_tables", b"accepts_tables", "advances_when_idle", b"advances_when_idle", "batch_bytes_max", b"batch_bytes_max", "batch_records_max", b"batch_records_max", "bounded", b"bounded", "call_timeout", b"call_timeout", "commit_marks", b"commit_marks", "concurrency_max", b"concurrency_max", "config_digest", b"config_digest", "database", b"database", "hears_early", b"hears_early", "hears_of_end", b"hears_of_end", "idempotent", b"idempotent", "kind", b"kind", "labels", b"labels", "name", b"name", "needs_order", b"needs_order", "needs_stable_offsets", b"needs_stable_offsets", "no_partitions", b"no_partitions", "origin", b"origin", "partitions", b"partitions", "prepared_timeout", b"prepared_timeout", "problem", b"problem", "push", b"push", "stable_offsets", b"stable_offsets", "takes_ticks", b"takes_ticks", "transactional", b"transactional", "uses_local_paths", b"uses_local_paths", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_tables", b"accepts_tables", "advances_when_idle", b"advances_when_idle", "batch_bytes_max", b"batch_bytes_max", "batch_records_max", b"batch_records_max", "bounded", b"bounded", "call_timeout", b"call_timeout", "commit_marks", b"commit_marks", "concurrency_max", b"concurrency_max", "config_digest", b"config_digest", "database", b"database", "database_problem", b"database_problem", "hears_early", b"hears_early", "hears_of_end", b"hears_of_end", "idempotent", b"idempotent", "kind", b"kind", "labels", b"labels", "name", b"name", "needs_order", b"needs_order", "needs_stable_offsets", b"needs_stable_offsets", "no_partitions", b"no_partitions", "origin", b"origin", "partitions", b"partitions", "prepared_timeout", b"prepared_timeout", "problem", b"problem", "push", b"push", "stable_offsets", b"stable_offsets", "takes_ticks", b"takes_ticks", "transactional", b"transactional", "uses_local_paths", b"uses_local_paths", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

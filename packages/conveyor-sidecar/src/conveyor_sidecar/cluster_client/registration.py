@@ -275,6 +275,7 @@ def description(service: DescribedService) -> info_pb2.ServiceDescription:
         hears_early=service.hears_early,
         needs_order=service.needs_order,
         needs_stable_offsets=service.needs_stable_offsets,
+        database_problem=service.database_problem,
         config_digest=service.config_digest,
         problem=service.problem,
         uses_local_paths=service.uses_local_paths,

@@ -84,6 +84,7 @@ class DescribedService:
     hears_early: bool = False
     needs_order: bool = False
     needs_stable_offsets: bool = False
+    database_problem: str = ""
     config_digest: str = ""
     problem: str = ""
     uses_local_paths: bool = False
@@ -266,6 +267,7 @@ def _service(endpoint: str, item: info_pb2.ServiceDescription) -> DescribedServi
         hears_early=item.hears_early and kind == "source",
         needs_order=item.needs_order,
         needs_stable_offsets=item.needs_stable_offsets,
+        database_problem=item.database_problem[:_PROBLEM_CHARACTERS_MAX],
         config_digest=item.config_digest,
         problem=item.problem[:_PROBLEM_CHARACTERS_MAX],
         uses_local_paths=item.uses_local_paths,
