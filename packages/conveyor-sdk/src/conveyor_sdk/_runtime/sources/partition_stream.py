@@ -389,10 +389,8 @@ class PartitionStream:
             await self._ready.wait()
             self._ready.clear()
             while (run.count or self._tables.cut) and not self._stopping:
-                if self._backlog != self._sent_backlog:
-                    await self._send_backlog()
-                    if self._stopping:
-                        return
+                if self._backlog != self._sent_backlog and not await self._send_backlog():
+                    return
                 if self._tables.cut:
                     await self._credit.available()
                     parts, rest, size = self._tables.take()
@@ -423,10 +421,12 @@ class PartitionStream:
             self.position, self.has_sent = position, True
             _troubles.get(self._source, {}).pop(self.name, None)
 
-    async def _send_backlog(self) -> None:
+    async def _send_backlog(self) -> bool:
+        """Send the backlog. Return False if the partition was stopped in the meantime."""
         self._sent_backlog = self._backlog
-        backlog = source_pb2.SourceBacklog(partition=self.name, records=self._backlog)
+        backlog = source_pb2.SourceBacklog(partition=self.name, records=self._backlog or 0)
         await self._send_event(source_pb2.ReadResponse(backlog=backlog).SerializeToString())
+        return not self._stopping
 
     async def _send_event(self, message: bytes) -> None:
         self._writing = True
