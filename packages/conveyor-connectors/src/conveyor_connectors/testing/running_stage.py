@@ -18,6 +18,7 @@ from conveyor_connectors.testing.link import Link
 from conveyor_connectors.testing.reader import Reader
 from conveyor_connectors.testing.results import Positions, Result, Stopped, Waiting
 from conveyor_connectors.testing.worker_process import WorkerProcess
+from conveyor_sdk.destinations.database_name import NOT_REACHED
 from conveyor_sdk.process.channels import open_channel
 from conveyor_sdk.wire import info_pb2, info_pb2_grpc, record_pb2
 from conveyor_sdk.wire.connectors_pb2 import ConnectorStage
@@ -69,6 +70,15 @@ class RunningStage:
         if description.no_partitions:
             raise Waiting("the source has no partitions")
         return description
+
+    def wait_for_database(self) -> None:
+        """Wait until the service has read its database's name, which it does in the background."""
+
+        def is_named() -> bool:
+            found = self._background.run(self._describe(), "the service's description")
+            return found is not None and found.database != NOT_REACHED
+
+        wait_until(is_named, "the name of the database", self._background.timeout)
 
     @cached_property
     def _link(self) -> Link:

@@ -166,6 +166,7 @@ def does_not_follow_a_link_out_of_the_policy(trial: Trial) -> None:
     flow.offer(3)
     stage = trial.start()
     assert stage.description.uses_local_paths
+    stage.wait_for_database()
     outside = trial.place.directory.rename(trial.directory / "outside")
     trial.place.directory.symlink_to(outside)
     before = _files(outside)
