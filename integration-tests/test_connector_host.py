@@ -38,6 +38,12 @@ spec:
     - {id: ids, transform: connector/map, config: {steps: [{select: [id]}]}}
     - {id: out, SINK}
 """
+CONNECTION = """
+apiVersion: conveyor/v1
+kind: Sink
+metadata: {name: warehouse}
+spec: {connector: stdout, match: {labels: {zone: moon}}}
+"""
 WRONG, RIGHT, NEXT = "marked-wrong-4711", "marked-right-0815", "marked-next-1234"
 
 
@@ -144,12 +150,15 @@ async def test_kills_and_restarts_lose_nothing(site: Site) -> None:
 @pytest.mark.timeout(300)
 @pytest.mark.asyncio
 async def test_a_missing_a_wrong_and_a_rotated_secret(site: Site) -> None:
-    accepted, received = RIGHT, set[int]()
+    accepted, received = RIGHT, {7}
 
     async def handle(request: web.BaseRequest) -> web.Response:
         if (shown := request.headers["Authorization"]) != f"Bearer {accepted}":
             return web.Response(status=401, text=f"{shown} is not valid")
-        received.update(row["id"] for row in await request.json())
+        ids = {row["id"] for row in await request.json()}
+        if 7 in ids:
+            return web.Response(status=400, text=f"no order 7 for {shown}")
+        received.update(ids)
         return web.Response()
 
     async def receives(count: int) -> None:
@@ -177,6 +186,7 @@ async def test_a_missing_a_wrong_and_a_rotated_secret(site: Site) -> None:
         said = await site.deployment.tells("401", "why", "orders")
         site.set_secret(RIGHT)
         await receives(20)
+        said += await site.deployment.tells("no order 7 for Bearer", "dlq", "ls", "orders")
         status, checked = await site.check(manifest)
         assert status == 0, checked
         assert "accepts connections" in checked
@@ -208,6 +218,18 @@ async def test_a_forbidden_path_waits_until_the_manifest_is_corrected(site: Site
     assert await site.deployment.apply_documents(manifest("allowed/shop.sqlite"))
     await site.deployment.wait_for_phase("orders", "Completed")
     assert not (site.directory / "shop.sqlite").exists()
+
+
+@pytest.mark.long
+@pytest.mark.asyncio
+async def test_a_check_reads_applied_connections_and_needs_a_fitting_host(site: Site) -> None:
+    assert await site.deployment.apply_documents(CONNECTION)
+    manifest = pipeline("{}", "sink: warehouse")
+    (site.directory / "checked.yaml").write_text(manifest)
+    check = ("connectors", "check", f"-f{site.directory}/checked.yaml")
+    said = await site.deployment.tells("the configuration is valid", *check)
+    assert "offers the sink connector/stdout with the labels zone=moon" in " ".join(said.split())
+    assert children_of(site.host.pid) == []
 
 
 @pytest.mark.long
