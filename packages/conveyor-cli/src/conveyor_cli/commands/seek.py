@@ -46,6 +46,7 @@ class PositionParam(click.ParamType[str]):
         "conveyor seek flights --to start --dry-run",
         "conveyor seek flights --to start --reset-state",
         "conveyor seek flights --partition p3 --to 64000",
+        "conveyor seek orders --to 2026-01-31T12:00:00Z",
         "conveyor seek files --to 2013-02.csv",
         "conveyor seek flights --stage archive --partition a.csv --partition b.csv --to start",
     ),
@@ -56,10 +57,10 @@ class PositionParam(click.ParamType[str]):
     "target",
     type=PositionParam(),
     required=True,
-    metavar="start|OFFSET|POSITION",
+    metavar="start|OFFSET|TIME|POSITION",
     help=(
-        "`start`, the next offset to read (for a source with stable offsets), or a position as "
-        "`conveyor get positions` shows it."
+        "`start`, the next offset to read (for a source with stable offsets), a time with its UTC "
+        "offset (for Kafka), or a position as `conveyor get positions` shows it."
     ),
 )
 @click.option(

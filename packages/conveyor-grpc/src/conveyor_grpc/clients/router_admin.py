@@ -224,6 +224,7 @@ class RouterAdminClient:
         partitions: Sequence[str] = (),
         offset: int | None = None,
         position: bytes | None = None,
+        positions: Sequence[Position] = (),
         dry_run: bool = False,
         reset_state: bool = False,
     ) -> wire.SeekResponse:
@@ -236,6 +237,7 @@ class RouterAdminClient:
             partitions: The partitions to move. Empty means all.
             offset: The next offset to read, for one partition with stable offsets.
             position: An opaque position that the source reported, for one partition.
+            positions: A position for each of several partitions.
             dry_run: Report the current positions without changing them.
             reset_state: Also give the transforms downstream an empty state. Routers before 0.3.0
                 ignore it, so check `reset_state` in the response to a dry run first.
@@ -252,6 +254,7 @@ class RouterAdminClient:
             namespace=namespace, name=name, stage=stage, partitions=partitions, dry_run=dry_run
         )
         request.reset_state, request.knows_storage_ids = reset_state, True
+        request.positions.extend(positions)
         if offset is not None:
             request.offset = offset
         elif position is not None:

@@ -26,11 +26,12 @@ from __future__ import annotations
 import base64
 import binascii
 import json
+from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from conveyor_grpc.wire.checkpoint_pb2 import Position
 from conveyor_sdk.errors import CodecError
-from conveyor_sdk.positions.log_offsets import LOG_MARKER
+from conveyor_sdk.positions.log_offsets import LOG_MARKER, time_position
 
 if TYPE_CHECKING:
     from conveyor_sdk.positions.position import OpaquePositions
@@ -152,6 +153,31 @@ def sought(text: str, committed: Position | None) -> int | bytes:
             return text.encode()
         case _:
             raise PositionError(_unlike(text, example))
+
+
+def seeks_by_time(position: Position) -> bool:
+    """Return whether a committed position shows that its source can find the offset of a time."""
+    markers = (LOG_MARKER + b"kafka:", LOG_MARKER + b"time:")
+    return position.position.startswith(markers, _OFFSET_BYTES)
+
+
+def sought_by_time(text: str) -> bytes | None:
+    """Return the position for an ISO 8601 time, or None if the text is not one.
+
+    Raises:
+        PositionError: The time has no UTC offset, or is in the future.
+    """
+    try:
+        moment = None if text.isdecimal() else datetime.fromisoformat(text)
+    except ValueError:
+        return None
+    if moment is None:
+        return None
+    if moment.tzinfo is None:
+        raise PositionError(f"{text} has no time zone; write it like 2026-01-31T12:00:00Z")
+    if moment > datetime.now(UTC):
+        raise PositionError(f"{text} is in the future")
+    return time_position((moment - datetime.fromtimestamp(0, UTC)) // timedelta(milliseconds=1))
 
 
 def _reading(position: Position) -> _Offset | _Value | _Typed | _Text | _Opaque:

@@ -9,7 +9,14 @@ from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_grpc.wire import checkpoint_pb2
 from conveyor_operations.errors import RejectedError
-from conveyor_operations.pipelines.positions import START, PositionError, check, sought
+from conveyor_operations.pipelines.positions import (
+    START,
+    PositionError,
+    check,
+    seeks_by_time,
+    sought,
+    sought_by_time,
+)
 from conveyor_operations.pipelines.reference import PipelineRef
 
 
@@ -23,7 +30,7 @@ async def seek_source(
     reset_state: bool = False,
     dry_run: bool = False,
 ) -> wire.SeekResponse:
-    """Seek to `target`: `start`, an offset, or a position in the notation of `positions`.
+    """Seek to `target`: `start`, an offset, a time, or a position in the notation of `positions`.
 
     Raises:
         RejectedError: The source could not read the position, or the leader cannot reset state.
@@ -44,6 +51,8 @@ async def seek_source(
     if target == START:
         return await request(dry_run=dry_run)
     chosen = (await request(dry_run=True)).before
+    if (by_time := await _by_time(client, target, chosen)) is not None:
+        return await request(positions=by_time, dry_run=dry_run)
     if len(chosen) != 1:  # The router's error lists the partitions to choose from.
         return await request(position=target.encode(), dry_run=True)
     try:
@@ -55,6 +64,25 @@ async def seek_source(
     if isinstance(position, int):
         return await request(offset=position, dry_run=dry_run)
     return await request(position=position, dry_run=dry_run)
+
+
+async def _by_time(
+    client: RouterAdminClient, target: str, chosen: Sequence[checkpoint_pb2.Position]
+) -> list[checkpoint_pb2.Position] | None:
+    """Return the new positions if the target is a time and the source can seek to one."""
+    if target.isdecimal() or not chosen:
+        return None
+    if not any(map(seeks_by_time, chosen)):
+        committed = await _committed(client, chosen[0])
+        if committed is None or not seeks_by_time(committed):
+            return None
+    try:
+        position = sought_by_time(target)
+    except PositionError as error:
+        raise RejectedError(str(error), "give a past time with its UTC offset") from None
+    if position is None:
+        return None
+    return [checkpoint_pb2.Position(partition=one.partition, position=position) for one in chosen]
 
 
 async def _committed(

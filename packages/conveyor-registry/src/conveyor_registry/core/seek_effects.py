@@ -9,6 +9,13 @@ from conveyor_registry.core.data_effects import DataEffect, EffectKind, counted,
 from conveyor_registry.core.matching import Matcher, parsed_pipeline
 from conveyor_registry.model import Graph, ServiceKind
 
+_TO_TIME = bytes(8) + b"#log:time:"
+
+
+def is_to_time(seek: PartitionSeek) -> bool:
+    """Return whether a seek is to a time, whose offset only the source can find."""
+    return seek.position is not None and seek.position.startswith(_TO_TIME)
+
 
 class SeekEffects:
     """The consequences of one seek.
@@ -90,6 +97,8 @@ class SeekEffects:
         ordinal = 0 if now is None else now.ordinal
         if seek.position is None:
             return -max(ordinal, 1)  # Records may have been written beyond the committed position.
+        if is_to_time(seek):
+            return None
         if seek.ordinal != ordinal:
             return seek.ordinal - ordinal
         return 0 if now is not None and now.position == seek.position else None
@@ -103,7 +112,9 @@ class SeekEffects:
             for one in self._state.positions_of(self._of)
             if one.ordinal and (one.stage != self._source or one.partition not in from_start)
         }
-        if any(one.position is not None and one.ordinal for one in self._seeks):
+        if any(
+            is_to_time(one) or (one.position is not None and one.ordinal) for one in self._seeks
+        ):
             begun.add(self._source)
         return ", ".join(map(repr, sorted(begun & upstream)))
 

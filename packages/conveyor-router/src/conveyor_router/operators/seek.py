@@ -29,7 +29,7 @@ from conveyor_raft.router import (
 )
 from conveyor_registry import instances_of, model
 from conveyor_registry.core.ends_of_input import ends_taken_back
-from conveyor_registry.core.seek_effects import SeekEffects
+from conveyor_registry.core.seek_effects import SeekEffects, is_to_time
 from conveyor_registry.core.stage_databases import databases_given_up
 from conveyor_registry.core.stage_origins import awaited_origin
 from conveyor_registry.core.stage_storage import storage_ids_in_use
@@ -82,9 +82,10 @@ async def seek(plane: ControlPlane, request: wire.SeekRequest) -> wire.SeekRespo
             pipeline_id=pipeline_id, stage=stage, partitions=tuple(seeks)
         )
         pipeline = model.Pipeline.parse(record.manifest)
+        restored = bool(request.positions) and not all(map(is_to_time, seeks))
         also = (
             *ends_taken_back(state, pipeline_id, pipeline, stage),
-            *databases_given_up(state, record, stage, seeks, restored=bool(request.positions)),
+            *databases_given_up(state, record, stage, seeks, restored=restored),
             *resets,
             *(
                 [RouterCommand.SetStageOrigins(pipeline_id=pipeline_id, origins={stage: origin})]

@@ -15,6 +15,20 @@ from typing import NamedTuple
 LOG_MARKER = b"#log:"
 """In a position, between the 8 bytes of the offset and the identity of its log."""
 IDENTITY_BYTES_MAX = 256
+_TIME = b"time:"
+
+
+def time_position(milliseconds: int) -> bytes:
+    """Return the position of a seek to a Unix time: offset 0, with the time as its log's identity.
+
+    Only the reader can find the offset. The identity remains until the position advances.
+    """
+    return bytes(8) + LOG_MARKER + b"%s%d" % (_TIME, max(milliseconds, 0))
+
+
+def sought_time(identity: bytes) -> int | None:
+    """Return the time in the identity of a `time_position`, or None for any other identity."""
+    return int(identity.removeprefix(_TIME)) if identity.startswith(_TIME) else None
 
 
 class Progress(NamedTuple):

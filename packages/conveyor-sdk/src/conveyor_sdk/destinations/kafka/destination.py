@@ -162,7 +162,7 @@ class KafkaDestination(Database):
 
     def __init__(
         self,
-        servers: str,
+        servers: str | Client,
         *,
         dedup_topic: str | None = None,
         config: Settings | None = None,
@@ -171,7 +171,7 @@ class KafkaDestination(Database):
     ) -> None:
         if dedup_topic is not None and notes != DEDUP_TOPIC:
             raise DefinitionError(both_names("KafkaDestination", "dedup_topic", "notes"))
-        self.client = Client("KafkaDestination", servers, config)
+        self.client = Client.of("KafkaDestination", servers, config)
         self._timestamps = Timestamps(self.client, timestamps)
         self._bytes_max = int(str(self.client.config.get("message.max.bytes", 1_000_000)))
         self._dedup_topic = notes if dedup_topic is None else dedup_topic

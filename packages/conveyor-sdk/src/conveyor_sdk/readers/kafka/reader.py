@@ -62,6 +62,7 @@ class _Partition:
         offset: The offset to start at, or None for the oldest message.
         identity: The identity of the log at `offset`.
         following: The offset after everything that was read.
+        end: The partition's end, as of the last fetch.
     """
 
     def __init__(self, number: int, offset: int | None, identity: LogIdentity) -> None:
@@ -70,6 +71,7 @@ class _Partition:
         self.offset = offset
         self.following = offset or 0
         self.found: deque[Found] = deque()
+        self.end = 0
         self.held_back = False
         self.error: Exception | None = None
         self.changed = asyncio.Event()
@@ -102,6 +104,10 @@ class KafkaReader:
     def serves(self, loop: asyncio.AbstractEventLoop) -> bool:
         """Return whether this reader belongs to `loop`."""
         return self._loop is loop
+
+    def end(self, number: int) -> int:
+        """Return the end of a partition that is being read, as of the last fetch."""
+        return self._partitions[number].end
 
     async def read(
         self, number: int, offset: int | None, identity: LogIdentity
@@ -215,7 +221,9 @@ class KafkaReader:
         library, taken, parts = self._client.library, threading.Event(), []
         for number, messages in groupby(found, lambda message: message.partition()):
             if number in assigned:
-                (position,) = consumer.position([library.TopicPartition(self._topic, number)])
+                place = library.TopicPartition(self._topic, number)
+                (position,) = consumer.position([place])
+                assigned[number].end = consumer.get_watermark_offsets(place, cached=True)[1]
                 parts.append((assigned[number], [*messages], position))
             elif number is None or number < 0:  # errors of the whole topic or consumer
                 for error in (message.error() for message in messages):

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
-from typing import TypeVar
+from itertools import groupby
+from operator import methodcaller
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from conveyor_sdk.errors import Busy
-from conveyor_sdk.positions.log_offsets import Log, LogOffset, Progress
+from conveyor_sdk.positions.log_offsets import Log, LogOffset, Progress, sought_time
 from conveyor_sdk.readers.kafka.client import Client, Settings
 from conveyor_sdk.readers.kafka.positions import (
     InvalidPositionError,
@@ -16,11 +18,30 @@ from conveyor_sdk.readers.kafka.positions import (
     diagnose,
     recreated,
 )
-from conveyor_sdk.readers.kafka.reader import Found, KafkaReader
+from conveyor_sdk.readers.kafka.reader import KafkaReader
 from conveyor_sdk.readers.kafka.records import RecordMaker
 from conveyor_sdk.record import Record
 
+if TYPE_CHECKING:
+    from confluent_kafka import Message
+
 T = TypeVar("T")
+
+
+class Poll(NamedTuple):
+    """Consecutive messages of a partition. It has none if it only reports a gap or the end.
+
+    Attributes:
+        messages: The client's messages.
+        log: The log of their offsets, or of `following` if there are none.
+        following: The next offset to read.
+        backlog: The number of offsets from there to the partition's end.
+    """
+
+    messages: Sequence[Message]
+    log: Log
+    following: int
+    backlog: int
 
 
 class KafkaTopic:
@@ -49,8 +70,8 @@ class KafkaTopic:
         DefinitionError: The extra `kafka` is not installed, or a property is invalid.
     """
 
-    def __init__(self, servers: str, name: str, *, config: Settings | None = None) -> None:
-        self._client = Client("KafkaTopic", servers, config)
+    def __init__(self, servers: str | Client, name: str, *, config: Settings | None = None) -> None:
+        self._client = Client.of("KafkaTopic", servers, config)
         self._name = name
         self._partitions = 0
         self._maker = RecordMaker()
@@ -95,29 +116,49 @@ class KafkaTopic:
             Reject: Unread messages were deleted, or the topic was truncated or recreated.
             Busy: The topic does not exist, or Kafka is unavailable or denies access.
         """
-        number = int(partition)
         log = resume.log if isinstance(resume, LogOffset) else Log(b"")
-        identity = await self._checked(number, LogIdentity.decode(log.identity))
-        end = await self._asked(self._client.end, number) if until_end else None
         following = None if resume is None else int(resume)
-        if (following or 0) == end:
+        make_record = self._maker.record
+        async with aclosing(self.polls(partition, resume, until_end=until_end)) as polls:
+            async for poll in polls:
+                if poll.messages:
+                    log, following = poll.log, poll.following
+                    for message in poll.messages:
+                        yield make_record(message), log.offset(message.offset() or 0)
+                elif following is not None and (following < poll.following or not log.identity):
+                    log.report_gap(following, Progress(poll.following, poll.log.identity))
+                    following, log.identity = poll.following, log.identity or poll.log.identity
+
+    async def polls(
+        self, partition: str, resume: int | None = None, *, until_end: bool = False
+    ) -> AsyncGenerator[Poll, None]:
+        """Like `records`, but yield the client's messages in the batches in which they arrive."""
+        number = int(partition)
+        stored = resume.log.identity if isinstance(resume, LogOffset) else b""
+        identity = await self._checked(number, LogIdentity.decode(stored))
+        following = None if resume is None else int(resume)
+        if not following and (milliseconds := sought_time(stored)) is not None:
+            following = await self._asked(self._client.offset_at, number, milliseconds)
+        end = await self._asked(self._client.end, number) if until_end else None
+        log, reader = Log(identity.encode()), self._reader_of_loop()
+        if end is not None and (following or 0) == end:
+            yield Poll((), log, end, 0)
             return
         epoch: object = object()  # The epoch of `log`, after its first message.
-        make_record = self._maker.record
         try:
-            async with aclosing(self._read(number, following, identity)) as reading:
+            async with aclosing(reader.read(number, following, identity)) as reading:
                 async for found in reading:
-                    for message in found.messages:
-                        if message.leader_epoch() != epoch:
-                            epoch = known = message.leader_epoch()
-                            log = Log(LogIdentity(identity.topic_id, known).encode())
-                        offset = message.offset() or 0
-                        following = offset + 1
-                        yield make_record(message), log.offset(offset)
-                    if following is not None and (following < found.following or not log.identity):
-                        after_gap = LogIdentity(identity.topic_id, found.epoch).encode()
-                        log.report_gap(following, Progress(found.following, after_gap))
-                        following, log.identity = found.following, log.identity or after_gap
+                    last = reader.end(number) if end is None else end
+                    for known, same in groupby(found.messages, methodcaller("leader_epoch")):
+                        if known != epoch:
+                            epoch, log = known, Log(LogIdentity(identity.topic_id, known).encode())
+                        messages = list(same)
+                        following = (messages[-1].offset() or 0) + 1
+                        yield Poll(messages, log, following, max(last - following, 0))
+                    if not found.messages or following != found.following:
+                        following = found.following
+                        after_gap = Log(LogIdentity(identity.topic_id, found.epoch).encode())
+                        yield Poll((), after_gap, following, max(last - following, 0))
                     if end is not None and found.following >= end:
                         return
         except InvalidPositionError as error:
@@ -133,13 +174,11 @@ class KafkaTopic:
             raise Busy(f"Kafka has no {missing} {self._name}", after=1)
         return LogIdentity(found.id, stored.epoch)
 
-    def _read(
-        self, number: int, offset: int | None, identity: LogIdentity
-    ) -> AsyncGenerator[Found, None]:
+    def _reader_of_loop(self) -> KafkaReader:
         loop = asyncio.get_running_loop()
         if self._reader is None or not self._reader.serves(loop):
             self._reader = KafkaReader(self._client, self._name, loop)
-        return self._reader.read(number, offset, identity)
+        return self._reader
 
     async def _asked(self, request: Callable[..., T], *about: object) -> T:
         """Run a blocking request about the topic.
