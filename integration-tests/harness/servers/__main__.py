@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import sys
 
-from harness.servers import kafka, minio, nginx, pgbouncer, postgresql
+from harness.servers import kafka, minio, nginx, pgbouncer, postgresql, schema_registry
 from harness.servers.programs import ServerUnavailableError, servers_are_required
 
 SERVERS = {
     "Kafka": kafka.version,
+    "Apicurio Registry": schema_registry.version,
     "PostgreSQL": postgresql.version,
     "PgBouncer": pgbouncer.version,
     "MinIO": minio.version,

@@ -10,7 +10,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-USERS = ("sink", "source", "stranger")
+USERS = ("sink", "source", "stranger", "connector", "checker")
 """The SASL/PLAIN users. They have no ACLs at first."""
 PASSWORD = "test-password"
 

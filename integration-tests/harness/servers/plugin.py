@@ -12,6 +12,7 @@ from harness.servers.programs import ServerUnavailableError, servers_are_require
 if TYPE_CHECKING:
     from harness.servers.kafka import KafkaCluster
     from harness.servers.minio import MinioServer
+    from harness.servers.schema_registry import SchemaRegistry
 
 SERVER_NAMES = ("postgresql", "minio", "kafka", "s3", "bucket")
 """A test with a fixture or a parameter of one of these names is marked `servers`."""
@@ -43,6 +44,15 @@ def kafka() -> Iterator[KafkaCluster]:
     policy = {"create.topic.policy.class.name": "ManagedTopicPolicy"}
     with run(secured=True, settings=policy) as cluster:
         yield cluster
+
+
+@pytest.fixture(scope="session")
+def schema_registry(kafka: KafkaCluster) -> Iterator[SchemaRegistry]:
+    """A shared schema registry for the broker. A test uses its own subjects."""
+    from harness.servers.schema_registry import schema_registry as run
+
+    with run() as registry:
+        yield registry
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

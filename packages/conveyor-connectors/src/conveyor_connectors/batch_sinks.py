@@ -32,6 +32,8 @@ _ARROW_START = b"\xff\xff\xff\xff"
 class _Reader(BatchReader):
     """Reads consecutive JSON records as one batch with a column of their payloads."""
 
+    is_binary = False
+
     def read(
         self,
         request: RecordsRequest,
@@ -41,7 +43,14 @@ class _Reader(BatchReader):
     ) -> list[Batch]:
         payloads, batches = request.payloads, []
         records: list[record_pb2.Record] = []
-        for is_arrow, group in groupby(places, lambda at: payloads[at][:4] == _ARROW_START):
+
+        def holds_arrow(at: int) -> bool:
+            if payloads[at][:4] != _ARROW_START:
+                return False
+            others = request.others[at] if request.others else b""
+            return not self.is_binary or record_pb2.Record.FromString(others).HasField("table")
+
+        for is_arrow, group in groupby(places, holds_arrow):
             run = list(group)
             if is_arrow:
                 batches += super().read(request, run, errors, ignored)
@@ -65,11 +74,18 @@ class _Service(DatabaseTableSink):
 
 
 def batch_sink(
-    stage: Stage, destination: Database, write: Callable[[Batch, Any], None], target: str
+    stage: Stage,
+    destination: Database,
+    write: Callable[[Batch, Any], None],
+    target: str,
+    *,
+    timeout: float | None = None,
+    is_binary: bool = False,
 ) -> Sink:
     """Return a sink that calls `write(batch, db)`, and that closes its destination.
 
-    A `ValueError` rejects the rows that cause it, with `target` at the start of the reason.
+    A `ValueError` rejects the rows that cause it, with `target` at the start of the reason. With
+    `is_binary`, a record is never taken for a redriven row in Arrow's format.
     """
 
     def handle(table: pa.Table, db: Any) -> None:
@@ -79,8 +95,10 @@ def batch_sink(
             raise Reject(f"{target}: {error}") from None
 
     stage.resources.push_async_callback(asyncio.to_thread, destination.close)
-    service = _Service(handle, Options(stage.service), Limits(), destination, TableOptions())
-    service.reader = _Reader(None, joins_tables=True, splits_headers=False)
+    options = Options(stage.service, timeout=timeout)
+    service = _Service(handle, options, Limits(), destination, TableOptions())
+    service.reader = reader = _Reader(None, joins_tables=True, splits_headers=False)
+    reader.is_binary = is_binary
     return service
 
 

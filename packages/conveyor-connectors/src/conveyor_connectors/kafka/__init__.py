@@ -1,0 +1,1 @@
+"""What the `kafka` source and sink are built from."""
