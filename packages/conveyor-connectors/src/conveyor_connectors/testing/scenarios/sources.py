@@ -303,7 +303,8 @@ def one_bad_row_is_the_only_dead_letter(trial: Trial) -> None:
 def survives_kills_before_and_after_a_commit(trial: Trial) -> None:
     """Each new worker resumes at the committed position."""
     flow = _offered(trial)
-    committed, rows = flow.start, []
+    committed = flow.start
+    rows: list[Any] = []
     for notifies in (False, True):
         stage = trial.start(process=True)
         reader = stage.open(committed)
