@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from harness.servers import kafka, minio, nginx, pgbouncer, postgresql, schema_registry
+from harness.servers import kafka, minio, mysql, nginx, pgbouncer, postgresql, schema_registry
 from harness.servers.programs import ServerUnavailableError, servers_are_required
 
 SERVERS = {
@@ -12,6 +12,7 @@ SERVERS = {
     "Apicurio Registry": schema_registry.version,
     "PostgreSQL": postgresql.version,
     "PgBouncer": pgbouncer.version,
+    "MySQL or MariaDB": mysql.version,
     "MinIO": minio.version,
     "nginx": nginx.version,
 }

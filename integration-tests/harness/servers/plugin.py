@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from harness.servers.minio import MinioServer
     from harness.servers.schema_registry import SchemaRegistry
 
-SERVER_NAMES = ("postgresql", "minio", "kafka", "s3", "bucket")
+SERVER_NAMES = ("postgresql", "mysql", "minio", "kafka", "s3", "bucket")
 """A test with a fixture or a parameter of one of these names is marked `servers`."""
 
 
@@ -25,6 +25,15 @@ def postgresql() -> Iterator[str]:
 
     with run() as uri:
         yield uri
+
+
+@pytest.fixture(scope="session")
+def mysql() -> Iterator[int]:
+    """The port of a shared MariaDB or MySQL server. A test creates its own database there."""
+    from harness.servers.mysql import mysql_server as run
+
+    with run() as port:
+        yield port
 
 
 @pytest.fixture(scope="session")
