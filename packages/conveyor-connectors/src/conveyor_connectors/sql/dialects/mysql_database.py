@@ -161,20 +161,25 @@ class MysqlTransaction(Transaction):
 
 
 class MysqlDatabase(Database):
-    """The destination of the `mysql` sink. It runs one transaction at a time."""
+    """The destination of the `mysql` sink. Each concurrent transaction has its own connection."""
 
     keeps_answers = False
 
     def __init__(self, backend: MysqlBackend) -> None:
-        self._link = Link(backend, writes=True)
+        self._backend = backend
+        self._idle: list[Link] = []
         self._lock = threading.Lock()
         self._waits = ServerWaits()
 
     @contextmanager
     def transaction(self) -> Iterator[Transaction]:
         """See `Database`."""
-        with self._lock, self._waits, self._link.transaction() as session:
+        with self._lock:
+            link = self._idle.pop() if self._idle else Link(self._backend, writes=True)
+        with self._waits, link.transaction() as session:
             yield MysqlTransaction(session)
+        with self._lock:
+            self._idle.append(link)
 
     def blocked(self, at_least_s: float) -> str | None:
         """See `Database`."""
@@ -191,9 +196,10 @@ class MysqlDatabase(Database):
 
     def close(self) -> None:
         """See `Database`."""
-        if self._lock.acquire(timeout=LOCK_WAIT_S):
-            self._link.close()
-            self._lock.release()
+        with self._lock:
+            idle, self._idle = self._idle, []
+        for link in idle:
+            link.close()
 
 
 class MysqlBackend(Backend):
