@@ -16,7 +16,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from confluent_kafka import Producer
 from harness.dev_session import running
+from harness.servers.kafka import KafkaCluster
 
 from conveyor_cli.processes import program
 
@@ -180,3 +182,29 @@ def test_the_api_template_loads_both_pages(tmp_path: Path) -> None:
             (2, "closed", 1740829200),
             (3, "open", 1740902700),
         ]
+
+
+@pytest.mark.long
+def test_the_kafka_template_copies_a_topic(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kafka: KafkaCluster, postgresql: str
+) -> None:
+    import psycopg
+    from confluent_kafka.admin import AdminClient, NewTopic
+
+    admin = AdminClient({"bootstrap.servers": kafka.servers})
+    admin.create_topics([NewTopic("template_orders", 2, 1)])["template_orders"].result()
+    producer = Producer({"bootstrap.servers": kafka.servers})
+    for number in range(5):
+        producer.produce("template_orders", json.dumps({"id": number}))
+    assert producer.flush(30) == 0
+    project = new(tmp_path, "kafka-to-postgres")
+    text = (project / "pipeline.yaml").read_text().replace("localhost:9092", kafka.servers)
+    text = re.sub("postgresql://.*", postgresql, text).replace(": orders", ": template_orders")
+    (project / "pipeline.yaml").write_text(text)
+    monkeypatch.setenv("PGPASSWORD", "any-password")
+    with running(project, signal.SIGINT) as wait_for:
+        wait_for(lambda: "5 written" in said(project))
+    with psycopg.connect(postgresql) as database:
+        found = database.execute("SELECT id FROM template_orders ORDER BY id").fetchall()
+        database.execute("DROP TABLE template_orders")
+    assert found == [(number,) for number in range(5)]
