@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sqlite3
 import tempfile
 from contextlib import closing, suppress
@@ -40,14 +41,16 @@ def written(directory: Path) -> list[int]:
     return []
 
 
-def add_host(site: Deployment, sockets: str, policy: str) -> None:
+def add_host(site: Deployment, sockets: str, policy: str, suffix: str = "") -> None:
     """Add a sidecar and its host, which the caller starts."""
     directory, shared = site.cluster.directory, {"CONVEYOR_DISCOVERY__SOCKETS": sockets}
     (directory / "policy.yaml").write_text(f'connectors: ["*"]\n{policy}\n')
     port, unused = free_ports(2)
-    site.cluster.add_sidecar("sidecar", port, [unused], shared | {"PASSWORD": "marked-4711"})
+    site.cluster.add_sidecar(
+        f"sidecar{suffix}", port, [unused], shared | {"PASSWORD": "marked-4711"}
+    )
     options = [f"--policy={directory}/policy.yaml", f"--state={directory}/state"]
-    site.cluster.add("host", [program("conveyor-connectors"), *options], shared)
+    site.cluster.add(f"host{suffix}", [program("conveyor-connectors"), *options], shared)
 
 
 @pytest.mark.long
@@ -117,3 +120,43 @@ async def test_change_pause_rename_seek_and_delete(tmp_path: Path) -> None:
 
             await site.admin.delete("Pipeline", "orders")
             await wait_until(is_gone, "the services to stop")
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+@pytest.mark.asyncio
+async def test_stages_move_when_their_sidecar_stops_or_their_host_dies(tmp_path: Path) -> None:
+    manifest = """
+    apiVersion: conveyor/v1
+    kind: Pipeline
+    metadata: {name: orders}
+    spec:
+      stages:
+        - {id: in, source: connector/generate, config: {interval: 10ms}}
+        - {id: out, sink: connector/stdout}
+    """
+
+    def printed(suffix: str) -> list[int]:
+        log = site.cluster.processes[f"host{suffix}"].log.read_text()
+        return [int(one) for one in re.findall(r'^\{"id":(\d+),', log, re.MULTILINE)]
+
+    async def flows(suffix: str) -> None:
+        goal = len(printed(suffix)) + 20
+        await wait_until(lambda: len(printed(suffix)) >= goal, "records", timeout_seconds=90)
+
+    with tempfile.TemporaryDirectory() as first, tempfile.TemporaryDirectory() as second:
+        async with deployed(tmp_path, routers=1) as site:
+            add_host(site, first, "", "-a")
+            site.cluster.start()
+            assert await site.apply_documents(manifest)
+            await flows("-a")
+            add_host(site, second, "", "-b")
+            site.cluster.start()
+            await site.tells("sidecar-b", "get", "sidecars")
+            assert site.cluster.processes["sidecar-a"].stop() == 0
+            await flows("-b")
+            site.cluster.processes["sidecar-a"].start()
+            site.cluster.processes["host-b"].kill()
+            await flows("-a")
+    seen = {*printed("-a"), *printed("-b")}
+    assert seen >= set(range(max(printed("-b")) + 1))

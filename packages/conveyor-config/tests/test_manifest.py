@@ -186,3 +186,13 @@ def test_the_clusters_findings_get_their_places(tmp_path: Path) -> None:
     """A path in the expanded document maps to its line in the short form."""
     (manifest,) = loaded(tmp_path, a=SHORT)
     assert manifest.place_of(("spec", "stages", 2, "transform")).endswith("a.yaml:9")
+
+
+def test_a_nested_config_needs_a_connector(tmp_path: Path) -> None:
+    """Without the service's document, only the routers can tell."""
+    nested = LONG.replace("sink: warehouse}", "sink: warehouse, config: {key: [id]}}")
+    (warning,) = loaded(tmp_path, a=nested).warnings
+    assert warning.place.endswith("a.yaml:10")
+    assert not loaded(tmp_path, a=nested, b=f"{SINK}  connector: sqlite\n").warnings
+    with pytest.raises(ManifestsRefused, match="only a connector's config can have lists"):
+        loaded(tmp_path, a=nested, b=SINK)

@@ -227,3 +227,21 @@ def test_a_route_may_name_a_renamed_stage_by_its_first_or_previous_id() -> None:
     found = entry(pipeline(stages=stages), storage_ids={"third": "first+7"})
     routes = translate(table_pb2.SidecarTable(pipelines=[found]))
     assert routes.stages["default/p", "in"].renamed == {"first": "third", "second": "third"}
+
+
+def test_a_connector_source_reads_only_with_its_current_config_and_origin() -> None:
+    """Its calls carry no config, and a sidecar that only hosts it does not run the pipeline."""
+    source = {"id": "in", "source": "connector/kafka", "config": {"topics": ["${env:TOPIC}"]}}
+    found = entry(pipeline(stages=[source, {"id": "out", "sink": "out"}]), origins={"in": "a"})
+    found.hosted.add(stage="in", config_digest="new", sidecar_ids=["me"])
+    found.partitions.add(stage="in", partition="0", term=1)
+
+    def running() -> Any:
+        return translate(table_pb2.SidecarTable(sidecar_id="me", pipelines=[found])).table.pipelines
+
+    assert not running()
+    said = found.instances.add(stage="in", sidecar_id="me", service_id="s").capabilities
+    for digest, origin, stops in (("new", "a", False), ("old", "a", True), ("new", "b", True)):
+        said.config_digest, said.origin = digest, origin
+        assert running()["default/p"].partitions[0].draining is stops
+    assert not running()["default/p"].stages["in"].config

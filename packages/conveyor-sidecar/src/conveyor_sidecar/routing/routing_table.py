@@ -202,10 +202,7 @@ def _part(
     before: Mapping[str, LocalService],
 ) -> Part:
     pipeline = model.Pipeline.parse(entry.manifest)
-    documents = {
-        (item.kind, item.name): model.ServiceDocument.parse(item.document)
-        for item in entry.documents
-    }
+    documents = {(o.kind, o.name): model.ServiceDocument.parse(o.document) for o in entry.documents}
     offers = {item.stage: item for item in entry.instances}
     keyed = {edge.from_stage for edge in pipeline.edges if edge.order is model.Order.KEY}
     spilling = [edge.from_stage for edge in pipeline.edges if edge.slow is model.Slow.SPILL]
