@@ -108,6 +108,14 @@ def test_types_read_local_spellings(load, inbox):
     ]
 
 
+def test_thousands_are_never_read_as_a_fraction(load, inbox):
+    (inbox / "a.csv").write_text("n;s\n1.000;a\n2\u00a0000;b\n", encoding="utf-8")
+    result = load(types={"n": "integer"})
+    assert not result.rows
+    assert "ambiguous" in result.bad[0].reason
+    assert 2000 in load(types={"n": {"type": "integer", "thousandsSeparator": " "}}).column("n")
+
+
 def test_excel_numbers_and_dates_are_not_read_as_local_text(load, inbox):
     rows = [["id", "price", "day"], [12345678901, 1.234, date(2024, 2, 1)], [2, 0.1 + 0.2, None]]
     (inbox / "a.xlsx").write_bytes(workbook(rows))

@@ -131,6 +131,10 @@ class Cast(Settings):
     def _number(self, value: Any) -> Decimal:
         text = text_of(value).strip()
         if isinstance(value, str):
+            if self.thousands_separator == " ":  # Spreadsheets write no-break spaces.
+                text = text.replace("\u00a0", " ").replace("\u202f", " ")
+            if self.type == "integer" and self._may_be_thousands(text):
+                raise ValueError("it is ambiguous; set decimalSeparator or thousandsSeparator")
             if (group := self.thousands_separator) and group in text:
                 point = re.escape(self.decimal_separator)
                 if not re.fullmatch(
@@ -144,6 +148,11 @@ class Cast(Settings):
             advice = "; set decimalSeparator or thousandsSeparator" if "," in text else ""
             raise ValueError(f"it is not a number{advice}")
         return Decimal(text)
+
+    def _may_be_thousands(self, text: str) -> bool:
+        """Return whether a number is like `1.000`, and no separator says which it means."""
+        is_declared = {"decimal_separator", "thousands_separator"} & self.model_fields_set
+        return not is_declared and re.fullmatch(r"[+-]?[1-9]\d{0,2}\.\d{3}", text) is not None
 
     def _parsed(self, value: Any) -> datetime:
         text = text_of(value).strip()

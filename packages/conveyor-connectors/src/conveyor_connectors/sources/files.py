@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import aclosing, closing
@@ -66,6 +67,7 @@ class FilesSource(RowSettings, _Selection, Connector):
     A bad row becomes a dead letter that names the file and the line. A file that cannot be read,
     such as a truncated archive or a CSV file with an ambiguous header, holds up the files after it,
     and `conveyor why` says what to do. So does a file whose first rows, at least 20, are all bad.
+    Titles and comments above a header are skipped, but a row of totals below it is data.
 
     A file is identified by its name, so a renamed file is read again. If a file is removed and its
     name returns with other content, it counts as new, provided that a listing saw the gap. To
@@ -86,6 +88,9 @@ class FilesSource(RowSettings, _Selection, Connector):
     def build(self, stage: Stage) -> Source:
         """Return the source."""
         from conveyor_connectors.files import history  # noqa: PLC0415
+        from conveyor_connectors.files.contents import Scratch  # noqa: PLC0415
+        from conveyor_connectors.files.file_reader import FileReader, Rules  # noqa: PLC0415
+        from conveyor_connectors.files.reading import Reading  # noqa: PLC0415
         from conveyor_connectors.journal.journal import Journal  # noqa: PLC0415
 
         self._check_access(stage)
@@ -101,13 +106,9 @@ class FilesSource(RowSettings, _Selection, Connector):
             origin=f"journal {journal.id}",
         )
         async def files(resume: int | None, ctx: Context) -> AsyncIterator[object]:
-            from conveyor_connectors.files.contents import Scratch  # noqa: PLC0415
-            from conveyor_connectors.files.file_reader import FileReader, Rules  # noqa: PLC0415
-            from conveyor_connectors.files.reading import Reading  # noqa: PLC0415
-
             first, scratch = int(resume or 0), Scratch(journal.directory)
             known = await history.History.open(journal, ctx, first)
-            location = self._location(stage, scratch)
+            location = await asyncio.to_thread(self._location, stage, scratch)
             settles = self.watch and not is_s3(self.path)
             rules = Rules(self.settle_ms / 1000 if settles else None, self.changed)
             reader = FileReader(location, self, rules, scratch, known.end)
