@@ -52,7 +52,7 @@ def _options(s3: S3Settings) -> dict[str, str]:
         options["aws_skip_signature"] = "true"
     if s3.endpoint is not None:
         options["aws_endpoint_url"] = s3.endpoint
-    return options | {"aws_region": s3.region}
+    return options | {"aws_region": s3.region, "max_retries": "2", "retry_timeout": "5s"}
 
 
 def write_batch(batch: Batch, rows: Rows, key: Sequence[str]) -> None:

@@ -20,6 +20,7 @@ from conveyor_sdk.destinations.deduplication.written_runs import Changes, Run, r
 from conveyor_sdk.destinations.delta.dedup import Notes, NotesStore
 from conveyor_sdk.destinations.delta.rows import Rows
 from conveyor_sdk.destinations.error_messages import storage_error_text
+from conveyor_sdk.destinations.server_waits import ServerWaits
 from conveyor_sdk.errors import Busy, DefinitionError
 
 if TYPE_CHECKING:
@@ -104,6 +105,7 @@ class DeltaDestination(Database):
         self._table = delta_table.OpenTable(self._location, self.notes.fingerprint, schema)
         self._partition_by, self._merge_on = list(partition_by), list(merge_on)
         self._turn = threading.Lock()
+        self._waits = ServerWaits()
         self._reported: set[str] = set()
         """The untyped columns that have already been logged."""
         self._commits = 0
@@ -130,6 +132,12 @@ class DeltaDestination(Database):
                 self._compact()
         finally:
             self._turn.release()
+
+    def blocked(self, at_least_s: float) -> str | None:
+        """See `Database`."""
+        if (waited_s := self._waits.longest_s) < at_least_s:
+            return None
+        return f"{self._location}: the storage has not responded for {waited_s:.0f} s"
 
     def close(self) -> None:
         """Drop the cached snapshot. The next transaction reads the table again."""
@@ -193,7 +201,8 @@ class DeltaDestination(Database):
         """Make records wait unless their own content has failed, such as by a CHECK constraint."""
         errors = self._delta.exceptions
         try:
-            yield
+            with self._waits:
+                yield
         except (errors.DeltaError, *self.notes.faults) as error:
             text = storage_error_text(error)
             if not more and _RECORD_FAULT.search(text):

@@ -37,6 +37,7 @@ from conveyor_sdk.destinations.objects.directory import ObjectFolder
 from conveyor_sdk.destinations.objects.manifest import MANIFEST, NO_COMMIT, OWN, Manifest
 from conveyor_sdk.destinations.objects.rows import Objects
 from conveyor_sdk.destinations.objects.store import ObjectStore
+from conveyor_sdk.destinations.server_waits import ServerWaits
 from conveyor_sdk.errors import Busy, DefinitionError
 
 WAIT_S = 30.0
@@ -74,6 +75,7 @@ class ObjectStoreDestination(Database):
         self._columns = StoredColumns(self._store)
         self._location = str(location)
         self._turn = threading.Lock()
+        self._waits = ServerWaits()
         self._own: str | None = None
         """The tag of this process's last commit, if that commit was fully published."""
 
@@ -118,6 +120,12 @@ class ObjectStoreDestination(Database):
     def named_by(self) -> Database:
         """Return this destination, which stores its own deduplication records."""
         return self
+
+    def blocked(self, at_least_s: float) -> str | None:
+        """See `Database`."""
+        if (waited_s := self._waits.longest_s) < at_least_s:
+            return None
+        return f"{self._location}: the storage has not responded for {waited_s:.0f} s"
 
     def close(self) -> None:
         """Forget the last commit, so that the next transaction checks the store again."""
@@ -177,7 +185,8 @@ class ObjectStoreDestination(Database):
     def _faults(self) -> Iterator[None]:
         """Convert storage errors to `Busy`, so that the records wait."""
         try:
-            yield
+            with self._waits:
+                yield
         except OSError as error:
             raise Busy(f"{self._location}: {error}", after=1) from error
 
