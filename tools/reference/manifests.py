@@ -26,6 +26,7 @@ HEADINGS = {
     "Metadata": "Metadata",
     "PipelineSpec": "Pipeline spec",
     "Stage": "Stage",
+    "HostMatch": "Host match",
     "BatchPolicy": "Batch",
     "RetryPolicy": "Retry",
     "WatermarkPolicy": "Watermark",
