@@ -90,7 +90,7 @@ class MysqlSession(Session):
             raise Reject("the row is larger than the server's max_allowed_packet")
         with self._connection.cursor() as cursor:
             cursor.execute(statement, values or None)
-            return cursor.fetchall()
+            return list(cursor.fetchall())
 
     def literal(self, value: object) -> str:
         """Return a value for a statement."""

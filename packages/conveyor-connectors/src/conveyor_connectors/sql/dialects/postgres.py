@@ -308,6 +308,7 @@ class PostgresBackend(Backend):
 
     def close(self) -> None:
         """See `Backend`."""
-        for opened in filter(None, (self._reader, self._ca_file)):
-            opened.close()
+        for opened in (self._reader, self._ca_file):
+            if opened is not None:
+                opened.close()
         self._reader = self._ca_file = None
