@@ -56,6 +56,10 @@ class ExcelContent:
             raise
         except (calamine.CalamineError, zipfile.BadZipFile, zlib.error, RuntimeError) as error:
             raise UnreadableError(f"is not a complete Excel workbook: {error}") from None
+        except BaseException as error:
+            if type(error).__name__ != "PanicException":  # From Rust; it cannot be imported.
+                raise
+            raise UnreadableError(f"is a damaged Excel workbook: {error}") from None
         self.length = self._sheet.end[0] + 1 if self._sheet and self._sheet.end else 0
 
     def pieces(self, start: int) -> Iterator[Piece]:
