@@ -38,7 +38,7 @@ def test_a_seek_to_a_time_replays_every_partition_from_there(kafka, tmp_path):
     manifest = PIPELINE.replace("BROKERS", servers).replace("FROM", original).replace("INTO", copy)
     (tmp_path / "copy.yaml").write_text(manifest)
     (tmp_path / "policy.yaml").write_text('connectors: [kafka]\nconnect: ["localhost:*"]\n')
-    client = clients.administrator(servers)
+    client, log = clients.administrator(servers), tmp_path / "dev.log"
 
     def copied():
         return sorted(json.loads(one.value())["n"] for one in clients.committed(servers, copy))
@@ -48,11 +48,13 @@ def test_a_seek_to_a_time_replays_every_partition_from_there(kafka, tmp_path):
         return [one.offset for one in asked[original].result().topic_partitions]
 
     def seek(target):
-        (address,) = re.findall(r"started at ([\d.:]+)", (tmp_path / "dev.log").read_text())
+        address = re.findall(r"started at ([\d.:]+)", log.read_text())[-1]
         command = [program("conveyor"), "--endpoint", address, "seek", "copy", "--to", target, "-y"]
         return subprocess.run(command, capture_output=True, text=True, check=False)
 
     with running(tmp_path, signal.SIGINT) as wait_for:
+        wait_for(lambda: "default/copy created" in log.read_text())
+        wait_for(lambda: "4 written" in log.read_text().partition("default/copy created")[2])
         wait_for(lambda: group_offsets() == [2, 2])
         assert copied() == [10, 20, 30, 40]
         assert "has no time zone" in seek("2026-01-31T12:00:00").stderr

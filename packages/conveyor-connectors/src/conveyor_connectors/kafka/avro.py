@@ -54,10 +54,10 @@ class AvroCodec:
             # only of a record, and a schema may also be a union of references.
             field = {"name": "value", "type": json.loads(schema)}
             wrapper = {"type": "record", "name": _WRAPPER, "fields": [field]}
-            self._wrapper: Any = fastavro.parse_schema(wrapper, self._named)
+            parsed: Any = fastavro.parse_schema(wrapper, self._named)
         except Exception as error:  # fastavro's errors have no common base class.
             raise ValueError(f"{type(error).__name__}: {error}") from error
-        self._schema = self._wrapper["fields"][0]["type"]
+        self._wrapper, self._schema = parsed, parsed["fields"][0]["type"]
         self._values = AvroValues(self._named)
         top = self._without_null(self._schema)
         fields = top.get("fields", ()) if top else ()
