@@ -125,12 +125,19 @@ def mysql_db(tmp_path, mysql):
 
 
 _DUCKDB = pytest.param("duckdb", marks=pytest.mark.long)
-_POSTGRES = pytest.param("postgres", marks=pytest.mark.servers)
+_POSTGRES = pytest.param("postgres", marks=[pytest.mark.servers, pytest.mark.long])
+_SHORT_POSTGRES = pytest.param("postgres", marks=pytest.mark.servers)
 _MYSQL = pytest.param("mysql", marks=[pytest.mark.servers, pytest.mark.long])
 
 
 @pytest.fixture(params=["sqlite", _DUCKDB, _POSTGRES, _MYSQL])
 def db(request):
+    return request.getfixturevalue(f"{request.param}_db")
+
+
+@pytest.fixture(params=["sqlite", "duckdb", _SHORT_POSTGRES, _MYSQL])
+def main_db(request):
+    """Like `db`, but only MySQL is `long`, for the tests that every change runs."""
     return request.getfixturevalue(f"{request.param}_db")
 
 

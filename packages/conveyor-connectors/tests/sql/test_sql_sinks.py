@@ -46,7 +46,8 @@ def tombstone(key, value=b""):
     return Record(value, key=key, headers={"conveyor-tombstone": "true"})
 
 
-def test_every_type_survives_a_sink_and_a_source(db):
+def test_every_type_survives_a_sink_and_a_source(main_db):
+    db = main_db
     headers = {"conveyor-columns": json.dumps(TYPES)}
     empty = {**dict.fromkeys(ROW), "id": 1}
     shifted = {**ROW, "seen": "2024-10-27T02:30:00+02:00"}
@@ -124,7 +125,8 @@ def test_the_text_of_a_table_is_parsed_strictly(db):
     assert db.rows() == [(1, Decimal("1.5"), "a")]
 
 
-def test_a_constraint_rejects_one_row_and_keeps_the_rest_of_the_call(db):
+def test_a_constraint_rejects_one_row_and_keeps_the_rest_of_the_call(main_db):
+    db = main_db
     db.sql("CREATE TABLE t (id INTEGER PRIMARY KEY, n INTEGER CHECK (n > 0))")
     table = pa.table({"id": [4, 5, 6], "n": [1, 0, 1]})
     rows = [{"id": 1, "n": 1}, {"id": 2, "n": 0}, {"id": 1, "n": 2}, {"id": 3, "n": 3}]
@@ -135,7 +137,8 @@ def test_a_constraint_rejects_one_row_and_keeps_the_rest_of_the_call(db):
     assert db.rows() == [(1, 1), (3, 3), (4, 1), (6, 1)]
 
 
-def test_changes_of_a_key_are_folded_in_order_and_keep_omitted_fields(db):
+def test_changes_of_a_key_are_folded_in_order_and_keep_omitted_fields(main_db):
+    db = main_db
     db.sql(
         "CREATE TABLE t (id INTEGER PRIMARY KEY, a VARCHAR(9) NOT NULL, b INTEGER DEFAULT 7)",
         "INSERT INTO t VALUES (1, 'one', 1), (2, 'two', 2), (3, 'three', 3), (4, 'four', 4)",
@@ -299,6 +302,7 @@ def test_mysql_needs_a_transactional_engine(mysql_db):
         mysql_db.write([{"id": 1}])
 
 
+@pytest.mark.long
 def test_duckdb_waits_for_another_process_and_releases_the_file_when_idle(duckdb_db):
     db = duckdb_db
     script = (

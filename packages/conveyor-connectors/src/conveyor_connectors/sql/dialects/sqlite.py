@@ -26,7 +26,7 @@ _KINDS = {
     "DECIMAL|NUMERIC": "decimal",
     "CHAR|CLOB|TEXT": "text",
     "BLOB": "binary",
-    "REAL|FLOA|DOUB": "float",
+    "REAL|FLOAT|DOUBLE": "float",
     "BOOL": "boolean",
     "TIMESTAMPTZ|TIMESTAMP WITH TIME": "timestamptz",
     "TIMESTAMP|DATETIME": "timestamp",
