@@ -105,7 +105,8 @@ def _connector_keys() -> Iterator[tuple[str, bool]]:
     models: dict[str, type[BaseModel]] = {
         f"{kind}:connector/{name}": catalog.load(name, kind) for name, kind in catalog.names()
     }
-    for name, model in {**models, "policy": Policy}.items():
+    models["policy"] = Policy
+    for name, model in models.items():
         schema = config_schema(model)
         yield from _keys(schema, schema.get("$defs", {}), name, ())
 

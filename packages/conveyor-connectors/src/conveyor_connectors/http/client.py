@@ -201,13 +201,13 @@ class Client:
             async with self._opened().request(
                 method, url.with_user(None), data=body, headers=headers, allow_redirects=False
             ) as response:
-                link = response.links.get("next", {}).get("url")
+                link = response.links.get("next")
                 return Response(
                     url,
                     response.status,
                     await _body(response),
                     response.headers.get("Location", ""),
-                    None if link is None else URL(link),
+                    None if link is None else URL(link["url"]),
                     _retry_after(response.headers.get("Retry-After", "")),
                 )
         except TimeoutError:

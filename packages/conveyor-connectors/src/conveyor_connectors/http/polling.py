@@ -51,8 +51,7 @@ class Poller:
 
     async def read(self, resume: Any) -> AsyncIterator[object]:
         """Yield records with their positions, for one poll or for ever."""
-        cursor = self._config.cursor
-        position = Position(cursor and cursor.start) if resume is None else _decoded(resume)
+        position = self.first_position() if resume is None else _decoded(resume)
         while True:
             digests: set[bytes] = set()
             is_resumed, is_done = position.page is not None, False
@@ -72,6 +71,10 @@ class Poller:
             if self._config.interval_ms is None:
                 return
             await asyncio.sleep(self._config.interval_ms / 1000)
+
+    def first_position(self) -> Position:
+        """Return the position of a source that has read nothing."""
+        return Position(self._config.cursor.start if self._config.cursor else None)
 
     def url_of(self, position: Position) -> URL:
         """Return the URL of a position's page."""
@@ -108,7 +111,7 @@ class Poller:
             step = len(items) if paging.type == "offset" else 1
             return items, str(int(position.page or paging.first_page) + step) if items else None
         if paging.next is None:
-            return items, response.next_link and str(response.next_link)
+            return items, None if response.next_link is None else str(response.next_link)
         page = bodies.scalar(document, paging.next)
         if page in (None, "", "false"):
             return items, None

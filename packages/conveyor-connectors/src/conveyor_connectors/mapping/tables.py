@@ -20,6 +20,7 @@ from conveyor_sdk import Partial, Reject
 from conveyor_sdk.handlers.tabular.bad_rows import SAMPLE_ROWS, TableRejected
 from conveyor_sdk.handlers.tabular.batches import Batch
 from conveyor_sdk.tables import Keyed
+from conveyor_sdk.tables.row_metadata import Columns
 
 CACHED_RESULTS_MAX = 20_000
 CACHED_TEXT_MAX = 100
@@ -108,7 +109,7 @@ class _Run:
             raise ValueError(f"the field {name!r} already exists; drop it first")
         metadata = self.table.schema.metadata
         self.table = self.table.rename_columns(names).replace_schema_metadata(metadata)
-        self.names = self.names._make(new.get(name, name) for name in self.names)
+        self.names = Columns(*(new.get(name, name) for name in self.names))
 
     def _keep(self, mask: pa.Array) -> None:
         self.table = self.table.filter(mask)

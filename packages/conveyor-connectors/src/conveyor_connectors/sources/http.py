@@ -131,7 +131,7 @@ interval: 1m"""
 
         async with aclosing(client.Client(url, self, stage.policy)) as session:
             poller = polling.Poller(self, session)
-            first = polling.Position(self.cursor and self.cursor.start)
+            first = poller.first_position()
             items, page = poller.parsed(await session.request("GET", poller.url_of(first)), first)
         message = f"it has {len(items)} records"
         if self.paging is not None and page is None:

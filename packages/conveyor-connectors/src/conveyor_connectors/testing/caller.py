@@ -15,6 +15,7 @@ from conveyor_sdk._runtime.sources.table_queue import holds_table
 from conveyor_sdk.carrier import FRAME_RECORDS_MAX, Origin, key_hash
 from conveyor_sdk.carrier.end_of_input import END_OF_INPUT, HIGHEST_WATERMARK_US
 from conveyor_sdk.carrier.lineage import lineage
+from conveyor_sdk.carrier.requests import OVERTIME
 from conveyor_sdk.record import to_wire
 from conveyor_sdk.wire import (
     info_pb2,
@@ -112,8 +113,9 @@ class Delivery:
             method = sink_pb2_grpc.SinkStub(link.channel).Write
             if link.description.needs_order:
                 request.turns.extend(key_hash(one.record.key) for one in batch)
+        allowed_s = timeout.total_seconds() * (OVERTIME if len(batch) > 1 else 1)
         try:
-            return await method(request, timeout=timeout.total_seconds())
+            return await method(request, timeout=allowed_s)
         except grpc.aio.AioRpcError as error:
             raise AssertionError(f"the call failed: {error.code()}: {error.details()}") from None
 

@@ -239,7 +239,7 @@ class _Search:
         for at in spaced.tolist():
             with self._work.trial():
                 is_good = await self._probe(rows[at : at + 1])
-            if is_good:  # If it is undone, it is tried again in its turn: it may then conflict.
+            if is_good:  # If it is undone, it is retried in its turn: it may then conflict.
                 self._open[rows[at]] = self._work.is_reversible
             if is_good or self.interruption is not None:
                 return
