@@ -214,6 +214,21 @@ async def test_a_fenced_reader_cannot_write_and_old_entries_are_pruned(stage, mo
             await history.History.open(journal, ctx, 5)
 
 
+@pytest.mark.asyncio
+async def test_a_listing_that_was_lost_with_the_connection_is_not_taken_as_empty(stage):
+    async with stage.resources:
+        journal, ctx = Journal(stage, history.TABLES), Context("p", "s", 1, {}, "sidecar", 1)
+        known = await history.History.open(journal, ctx, 0)
+        await known.add_listed([history.Listed("a", "1", 10)], 1.0)
+        await journal._store.close()  # As after a failure of `prune`, which the reader never sees.
+        for step in (lambda: known.candidates(""), lambda: known.finish_listing(1.0)):
+            with pytest.raises(Busy, match="listed again"):
+                await step()
+        known = await history.History.open(journal, ctx, 0)
+        await known.add_listed([history.Listed("a", "1", 10)], 2.0)
+        assert len(await known.candidates("")) == 1
+
+
 @pytest.mark.parametrize("target", ["", "a.csv"])
 def test_a_link_out_of_the_policy_is_denied(load, inbox, tmp_path_factory, target):
     outside = tmp_path_factory.mktemp("outside")

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from conveyor_connectors.files.locations import RETRY_S, Listed
 from conveyor_connectors.journal.journal import Journal
+from conveyor_connectors.journal.store import Store
 from conveyor_sdk import Busy, Context
 
 PAGE_FILES = 1000
@@ -29,6 +30,7 @@ TABLES = (
     "INSERT INTO bounds SELECT 0, 0 WHERE NOT EXISTS (SELECT 1 FROM bounds)",
     "CREATE TEMPORARY TABLE listing (name BYTEA PRIMARY KEY, version TEXT, size BIGINT, "
     "since FLOAT, listed FLOAT)",
+    "CREATE TEMPORARY TABLE listing_owner (owner BIGINT)",
 )
 
 
@@ -93,6 +95,8 @@ class History:
                 await db.run("DELETE FROM entries")
                 await db.run("DELETE FROM seen")
                 await db.run("UPDATE bounds SET pruned = 0, reserved = 0")
+            await db.run("DELETE FROM listing_owner")
+            await db.run("INSERT INTO listing_owner VALUES (?)", claim.owner)
             ((pruned, end),) = await db.run("SELECT pruned, reserved FROM bounds")
             if not pruned <= resume <= end:
                 raise Busy(
@@ -129,6 +133,7 @@ class History:
     async def finish_listing(self, started: float) -> int:
         """Note which files are gone or back. Return the size of the files that are not yet read."""
         async with self._journal.transaction(self._owner) as db:
+            await self._check_listing(db)
             await db.run("DELETE FROM listing WHERE listed != ?", started)
             await db.run("ANALYZE listing")  # PostgreSQL never does so for a temporary table.
             await db.run(
@@ -149,6 +154,7 @@ class History:
     async def candidates(self, after: str) -> list[Candidate]:
         """Return the next new or changed files, in the order of their names."""
         async with self._journal.transaction(self._owner) as db:
+            await self._check_listing(db)
             rows = await db.run(
                 "SELECT l.name, l.version, l.size, l.listed - l.since, s.gone_since, s.version, "
                 "s.size, s.checksum FROM listing l LEFT JOIN seen s ON s.name = l.name "
@@ -179,6 +185,14 @@ class History:
                 [(os.fsencode(one.name), *one[1:]) for one in seen],
             )
             await db.run("UPDATE bounds SET reserved = ? WHERE reserved < ?", end, end)
+
+    async def _check_listing(self, db: Store) -> None:
+        """A new connection has an empty listing, which must not mean that all files are read."""
+        if not await db.run("SELECT 1 FROM listing_owner WHERE owner = ?", self._owner):
+            raise Busy(
+                f"the connection to the journal {self._journal.name} was interrupted, so the files "
+                "will be listed again"
+            )
 
 
 async def prune(journal: Journal, committed: int) -> None:
