@@ -126,6 +126,29 @@ def test_excel_numbers_and_dates_are_not_read_as_local_text(load, inbox):
     ]
 
 
+def test_an_excel_row_with_an_error_value_is_a_bad_row(load, inbox):
+    file = io.BytesIO()
+    with xlsxwriter.Workbook(file) as book:
+        book.add_worksheet("other").write_formula("B4", "=NA()", None, "#N/A")
+        sheet = book.add_worksheet("R&D")
+        for number, row in enumerate([["id", "share"], [1, "#REF!"], [2], [3, 0.5]]):
+            sheet.write_row(2 + number, 1, row)
+        sheet.write_formula("C5", "=1/0", None, "#DIV/0!")
+        sheet.write_formula("B7", "=NA()", None, "#N/A")
+    (inbox / "a.xlsx").write_bytes(file.getvalue())
+    result = load(sheet="R&D")
+    assert result.rows == [{"id": "1", "share": "#REF!"}, {"id": "3", "share": "0.5"}]
+    assert [one.text for one in result.bad] == ["2,#DIV/0!", "#N/A,"]
+    assert "row 5: column 'share': it has the error value #DIV/0!" in result.bad[0].reason
+    result = load(sheet="R&D", columns=["id"], nullValues=["#N/A"], types={"id": "integer"})
+    assert (result.column("id"), result.bad) == ([1, 2, 3, None], [])
+
+
+def test_null_values_match_excel_numbers(load, inbox):
+    (inbox / "a.xlsx").write_bytes(workbook([["id", "depth"], [1, -999], [2, 7]]))
+    assert load(nullValues=["-999"], types={"depth": "float"}).column("depth") == [None, 7]
+
+
 def test_declared_json_columns_may_be_absent_or_widen(load, inbox):
     (inbox / "a.jsonl").write_text('{"x":1,"other":1}\n')
     (inbox / "b.jsonl").write_text('{"x":"2.5","note":7}\n')

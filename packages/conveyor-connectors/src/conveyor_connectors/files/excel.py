@@ -20,6 +20,12 @@ import python_calamine as calamine
 
 from conveyor_connectors.files.casting import cast_values
 from conveyor_connectors.files.contents import CHUNK_BYTES, check_expansion
+from conveyor_connectors.files.excel_errors import (
+    ERROR_TYPE,
+    ErrorValue,
+    column_number,
+    error_cells,
+)
 from conveyor_connectors.files.formats import Piece, csv_options, selected
 from conveyor_connectors.mapping.casts import Cast, text_of
 from conveyor_sdk.readers.columns import UnreadableError
@@ -47,11 +53,12 @@ class ExcelContent:
     def __init__(self, file: BinaryIO, settings: RowSettings) -> None:
         self._settings = settings
         try:
-            if os.pread(file.fileno(), len(_XLS), 0) != _XLS:
-                _check_size(file, settings.max_expansion)
+            is_xls = os.pread(file.fileno(), len(_XLS), 0) == _XLS
+            has_errors = not is_xls and _scan(file, settings.max_expansion)
             file.seek(0)
             with calamine.CalamineWorkbook.from_filelike(file) as book:
                 self._sheet = _chosen_sheet(book, settings.sheet)
+            self._errors = error_cells(file, self._sheet.name) if has_errors and self._sheet else {}
         except UnreadableError:
             raise
         except (calamine.CalamineError, zipfile.BadZipFile, zlib.error, RuntimeError) as error:
@@ -70,7 +77,7 @@ class ExcelContent:
         if not header.names:
             return
         wanted = selected(header.names, self._settings, ", or set `headerLine` or `names`")
-        rows = islice(enumerate(self._sheet.iter_rows()), max(start, header.line), None)
+        rows = islice(enumerate(self._rows(self._sheet)), max(start, header.line), None)
         filled = (row for row in rows if not all(map(_is_blank, row[1])))
         while part := list(islice(filled, max(1, _TABLE_CELLS // self._sheet.width))):
             yield self._piece(part, header.names, wanted)
@@ -79,12 +86,21 @@ class ExcelContent:
         """Return the row numbers that Excel shows."""
         return places + 1
 
+    def _rows(self, sheet: calamine.CalamineSheet) -> Iterator[list[Any]]:
+        """Yield the rows from the sheet's first one on, and from its first used column on."""
+        left = (sheet.start or (0, 0))[1]
+        for place, cells in enumerate(sheet.iter_rows()):
+            if errors := self._errors.get(place):
+                yield [errors.get(column, cell) for column, cell in enumerate(cells, left)]
+            else:
+                yield cells
+
     def _header(self, sheet: calamine.CalamineSheet) -> CsvReader:
         count = _SAMPLE_ROWS + max(self._settings.header_line or 0, (sheet.start or (0,))[0])
         sample = io.StringIO()
         csv.writer(sample).writerows(
             [re.sub(r"[\r\n]+", " ", _text(cell) or "") for cell in row]
-            for row in islice(sheet.iter_rows(), count)
+            for row in islice(self._rows(sheet), count)
         )
         data = io.BytesIO(sample.getvalue().encode())
         return CsvReader(data, csv_options(self._settings, ",", "utf-8"))
@@ -101,7 +117,12 @@ class ExcelContent:
         for name in wanted:
             place = names.index(name)
             values = [cells[place] if place < len(cells) else "" for _, cells in rows]
-            values = [None if value in nulls else value for value in values]
+            shown = map(_text, values) if self._settings.null_values else values
+            values = [
+                None if text in nulls else one for one, text in zip(values, shown, strict=True)
+            ]
+            if self._errors:
+                faults = _error_faults(name, values) | faults
             cast = self._settings.casts().get(name)
             if cast is None or cast.type == "text":
                 columns[name] = pa.array(map(_text, values), pa.string())
@@ -114,6 +135,15 @@ class ExcelContent:
             for index, why in sorted(faults.items())
         ]
         return Piece(pa.table(columns).filter(good), places[good], bad_rows)
+
+
+def _error_faults(name: str, values: Sequence[Any]) -> dict[int, str]:
+    return {
+        row: f"column {name!r}: it has the error value {value}. Correct the cell, or list the "
+        "value in `nullValues`"
+        for row, value in enumerate(values)
+        if isinstance(value, ErrorValue)
+    }
 
 
 def _chosen_sheet(book: calamine.CalamineWorkbook, name: str | None) -> Any:
@@ -136,9 +166,12 @@ def _chosen_sheet(book: calamine.CalamineWorkbook, name: str | None) -> Any:
     return filled[0] if filled else None
 
 
-def _check_size(file: BinaryIO, factor: int) -> None:
-    """Expand a workbook without keeping it, because the sizes that it declares may be false."""
-    stored, size = os.fstat(file.fileno()).st_size, 0
+def _scan(file: BinaryIO, factor: int) -> bool:
+    """Check a workbook's size, and return whether it may have error values.
+
+    It is expanded without being kept, because the sizes that it declares may be false.
+    """
+    stored, size, has_errors = os.fstat(file.fileno()).st_size, 0, False
     with zipfile.ZipFile(file) as archive:
         members = archive.infolist()
         if "xl/workbook.xml" not in archive.namelist():
@@ -156,10 +189,12 @@ def _check_size(file: BinaryIO, factor: int) -> None:
                     _check_expanded(size, stored, factor)
                     if cells := _CELL.findall(rest + chunk):
                         letters, digits = map(set, zip(*cells, strict=True))
-                        columns |= set(map(_column_number, letters))
+                        columns |= set(map(column_number, letters))
                         rows = {min(found := rows | set(map(int, digits))), max(found)}
                         _check_area(columns, rows)
+                    has_errors = has_errors or bool(ERROR_TYPE.search(rest + chunk))
                     rest = chunk[-64:]
+    return has_errors
 
 
 def _check_expanded(size: int, stored: int, factor: int) -> None:
@@ -175,10 +210,6 @@ def _check_area(columns: set[int], rows: set[int]) -> None:
             f"has a sheet of at least {height} rows and {width} columns, but the limit is "
             f"{CELLS_MAX} cells. Delete stray cells, or save the sheet as CSV"
         )
-
-
-def _column_number(letters: bytes) -> int:
-    return sum((letter - 64) * 26**n for n, letter in enumerate(reversed(letters.upper())))
 
 
 def _is_blank(cell: Any) -> bool:

@@ -78,7 +78,9 @@ class FilesSource(RowSettings, _Selection, Connector):
     PostgreSQL to `TMPDIR`, which needs room for the largest file, both compressed and expanded.
 
     An Excel sheet is held in memory, and is limited to 20 million cells. Its cells are read without
-    their display formats, and a cell with an error value is null.
+    their display formats, and formulas are not calculated: one without a stored result is null. A
+    row with an error value, such as `#N/A`, is a dead letter unless `nullValues` lists the value.
+    In the old `.xls` format, an error value cannot be detected and is null.
     """
 
     connector_type = ConnectorType("files", "source", ("pyarrow", "python_calamine"), extra="files")
