@@ -6,12 +6,13 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import AsyncExitStack
+from functools import partial
 
 from conveyor_connectors.catalog import Catalog
 from conveyor_connectors.connector import Connector
 from conveyor_connectors.host import traits
 from conveyor_connectors.host.launch import WorkerSpec
-from conveyor_connectors.host.stages import StageRejectedError, prepare, problem_text
+from conveyor_connectors.host.stages import StageRejectedError, prepare, problem_text, unavailable
 from conveyor_connectors.stage import Stage
 from conveyor_sdk.handlers.calls.failures import handler_errors
 from conveyor_sdk.handlers.definition import Options, Service
@@ -62,6 +63,7 @@ class HostedStage:
     def __init__(self, wanted: ConnectorStage, spec: WorkerSpec, catalog: Catalog) -> None:
         self._wanted = wanted
         self._origin, self._is_local, self._trouble = "", False, ""
+        self._failure = ""
         self.resources = AsyncExitStack()
         self.described = asyncio.Event()
         try:
@@ -81,6 +83,8 @@ class HostedStage:
 
     async def keep_described(self, changed: Callable[[], None]) -> None:
         """Refresh the description until cancelled, and call `changed` when it differs."""
+        if isinstance(self.service, PushSource):
+            self.service.on_failure = partial(self._set_failure, changed)
         while not isinstance(self.service, _Rejected):
             before, self._latest = self._latest, await self._fresh()
             self.described.set()
@@ -89,9 +93,16 @@ class HostedStage:
             await asyncio.sleep(LIST_AGAIN_S if self._latest.no_partitions else LIST_EVERY_S)
         self.described.set()
 
+    def _set_failure(self, changed: Callable[[], None], error: BaseException | None) -> None:
+        """Note why a push source fails. No sidecar calls it, so none would see the error."""
+        before, self._failure = self._failure, "" if error is None else problem_text(error)
+        if self._failure != before:
+            changed()
+
     async def _remembered(self) -> info_pb2.ServiceDescription:
         copy = info_pb2.ServiceDescription()
         copy.CopyFrom(self._latest)
+        copy.problem = self._failure or copy.problem
         return copy
 
     async def _fresh(self) -> info_pb2.ServiceDescription:
@@ -118,12 +129,6 @@ class HostedStage:
         return description
 
     def _unavailable(self, problem: str) -> info_pb2.ServiceDescription:
-        wanted = self._wanted
-        return info_pb2.ServiceDescription(
-            name=wanted.service,
-            kind=wanted.kind,
-            no_partitions=wanted.kind == info_pb2.KIND_SOURCE,
-            config_digest=wanted.config_digest,
-            uses_local_paths=self._is_local,
-            problem=problem,
-        )
+        description = unavailable(self._wanted, problem)
+        description.uses_local_paths = self._is_local
+        return description

@@ -8,7 +8,9 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from importlib.metadata import version
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +31,8 @@ from conveyor_sdk.wire import connectors_pb2_grpc, info_pb2, info_pb2_grpc
 
 CHECKS_MAX = 4
 """The number of checks that run at once. Further ones wait."""
+SERVICES_MAX = 64
+"""A sidecar ignores a process that describes more services."""
 MESSAGE_BYTES_MAX = 64 * 1024 * 1024
 _SERVICES = ("conveyor.service.v1.ServiceInfo", "conveyor.service.v1.ConnectorHost")
 
@@ -75,13 +79,16 @@ class Host(info_pb2_grpc.ServiceInfoServicer, connectors_pb2_grpc.ConnectorHostS
             boot=secrets.token_hex(8),
             connectors=offer,
         )
-        self.workers = Supervisor()
+        self.workers = Supervisor(partial(announce, settings.sockets / HOST_SOCKET))
 
     async def Describe(  # noqa: N802 - the name of the RPC
         self, request: info_pb2.DescribeRequest, context: Context
     ) -> info_pb2.DescribeResponse:
-        """Return the offer. The stages' services are described by their workers."""
-        return self._description
+        """Return the offer, and the services that a crashed worker cannot describe itself."""
+        crashed = islice(self.workers.crashed_services(), SERVICES_MAX)
+        response = info_pb2.DescribeResponse(services=crashed)
+        response.MergeFrom(self._description)
+        return response
 
     async def Configure(  # noqa: N802 - the name of the RPC
         self, request: wire.ConfigureRequest, context: Context

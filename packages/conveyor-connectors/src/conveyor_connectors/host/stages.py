@@ -69,6 +69,17 @@ def storage_name(wanted: ConnectorStage) -> str:
     return f"{wanted.pipeline.rpartition('/')[2][:40]}-{digest}"
 
 
+def unavailable(wanted: ConnectorStage, problem: str) -> info_pb2.ServiceDescription:
+    """Describe the service of a stage that cannot run. `conveyor why` shows the problem."""
+    return info_pb2.ServiceDescription(
+        name=wanted.service,
+        kind=wanted.kind,
+        no_partitions=wanted.kind == info_pb2.KIND_SOURCE,
+        config_digest=wanted.config_digest,
+        problem=problem,
+    )
+
+
 def problem_text(error: BaseException) -> str:
     """Describe why a stage cannot run, without its secrets."""
     if isinstance(error, DocumentRefused):

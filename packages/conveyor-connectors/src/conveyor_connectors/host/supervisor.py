@@ -11,25 +11,35 @@ import logging
 import os
 import signal
 import time
-from collections.abc import Mapping
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 
 from conveyor_connectors.host.launch import STOP_S, WorkerSpec, exit_text, start_worker
+from conveyor_connectors.host.stages import unavailable
 from conveyor_connectors.host.worker_log import copy_log
+from conveyor_sdk.wire.info_pb2 import ServiceDescription
 
 RESTART_MIN_S, RESTART_MAX_S = 0.1, 10.0
 HEALTHY_S = 10.0
 """A worker that has run for this long is restarted after the shortest delay."""
 LAST_LINES_S = 0.5
+QUOTED_CHARS_MAX = 500
 
 _log = logging.getLogger("conveyor_connectors.host")
 
 
 class Supervisor:
-    """Starts, replaces, restarts and stops workers."""
+    """Starts, replaces, restarts and stops workers.
 
-    def __init__(self) -> None:
+    Args:
+        crashed: Called when a worker has exited unexpectedly.
+    """
+
+    def __init__(self, crashed: Callable[[], None]) -> None:
+        self._crashed = crashed
+        self._crashes: dict[str, str] = {}
         self._wanted: dict[str, WorkerSpec] = {}
         self._changed: dict[str, asyncio.Event] = {}
         self._tasks: set[asyncio.Task[None]] = set()
@@ -43,11 +53,19 @@ class Supervisor:
         for pipeline, changed in self._changed.items():
             if before.get(pipeline) != wanted.get(pipeline):
                 changed.set()
+                self._crashes.pop(pipeline, None)
         for pipeline in wanted.keys() - self._changed.keys():
             self._changed[pipeline] = asyncio.Event()
             task = asyncio.create_task(self._keep(pipeline), name=f"worker of {pipeline}")
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
+
+    def crashed_services(self) -> Iterator[ServiceDescription]:
+        """Describe the stages whose worker has crashed and is not listening again yet."""
+        for pipeline, problem in self._crashes.items():
+            spec = self._wanted[pipeline]
+            if not Path(spec.socket).exists():
+                yield from (unavailable(stage, problem) for stage in spec.stages)
 
     async def close(self) -> None:
         """Stop all workers gracefully. Cancelling this kills them."""
@@ -61,14 +79,17 @@ class Supervisor:
             while (spec := self._wanted.get(pipeline)) is not None:
                 changed.clear()
                 started_s = time.monotonic()
+                last: deque[str] = deque(maxlen=1)
                 try:
-                    ending = exit_text(await _run(pipeline, spec, changed))
+                    ending = exit_text(await _run(pipeline, spec, changed, last.append))
                 except OSError as error:
                     ending = f"cannot be started: {error}"
                 if changed.is_set() or time.monotonic() - started_s >= HEALTHY_S:
                     delay_s = RESTART_MIN_S
                 if not changed.is_set():
                     _log.error("the worker of %s %s; restarting in %g s", pipeline, ending, delay_s)
+                    self._crashes[pipeline] = _crash_text(ending, *last)
+                    self._crashed()
                     with suppress(TimeoutError):
                         await asyncio.wait_for(changed.wait(), delay_s)
                     delay_s = min(2 * delay_s, RESTART_MAX_S)
@@ -76,12 +97,19 @@ class Supervisor:
             del self._changed[pipeline]
 
 
-async def _run(pipeline: str, spec: WorkerSpec, changed: asyncio.Event) -> int:
+def _crash_text(ending: str, last_line: str = "") -> str:
+    quoted = f" (last message: {last_line[:QUOTED_CHARS_MAX]})" if last_line else ""
+    return f"the pipeline's worker {ending}{quoted}; see the host's log"
+
+
+async def _run(
+    pipeline: str, spec: WorkerSpec, changed: asyncio.Event, keep: Callable[[str], None]
+) -> int:
     """Run a worker until it exits or `changed` is set, and return its exit status."""
     process = await start_worker(spec)
     assert process.stderr is not None
     _log.info("started the worker of %s as process %d", pipeline, process.pid)
-    copying = asyncio.create_task(copy_log(process.stderr, spec))
+    copying = asyncio.create_task(copy_log(process.stderr, spec, keep))
     exited, outdated = asyncio.create_task(_exit(process)), asyncio.create_task(changed.wait())
     try:
         await asyncio.wait([exited, outdated], return_when=asyncio.FIRST_COMPLETED)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import time
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
@@ -11,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from aiohttp import web
 
 from conveyor_connectors.http import bodies
-from conveyor_sdk import CodecError, PushError, Record, Reject
+from conveyor_sdk import Busy, CodecError, PushError, Record, Reject
 
 if TYPE_CHECKING:
     from conveyor_connectors.sources.http import HttpSource
@@ -44,7 +45,7 @@ class WebhookServer:
         runner = web.AppRunner(application, access_log=None, shutdown_timeout=SHUTDOWN_S)
         await runner.setup()
         try:
-            await web.TCPSite(runner, host, port).start()
+            await _listen(runner, host, port)
             _log.info("receiving webhooks on %s:%s%s", host, port, self._config.path)
             await asyncio.Event().wait()
         finally:
@@ -83,6 +84,17 @@ class WebhookServer:
             for document in documents
             for item in bodies.items(bodies.compact(document), config.records)
         ]
+
+
+async def _listen(runner: web.AppRunner, host: str, port: int) -> None:
+    try:
+        await web.TCPSite(runner, host, port).start()
+    except OSError as error:
+        code = error.errno or 0  # The resolver's codes are negative.
+        raise Busy(
+            f"cannot listen on {host}:{port}: {os.strerror(code) if code > 0 else error}; "
+            "set `listen` to a free port and an address of the connector host"
+        ) from None
 
 
 def _response(status: int, error: str) -> web.Response:

@@ -20,6 +20,7 @@ from conveyor_sdk.push_outcome import PushOutcome
 from conveyor_sdk.wire import info_pb2
 
 RESTART_MIN_S, RESTART_MAX_S = 1.0, 30.0
+RECOVERED_S = 1.0
 _LOOPBACK = ("127.", "[::1]:", "localhost:")
 
 _log = logging.getLogger("conveyor_sdk.push_source")
@@ -42,10 +43,13 @@ class PushSource(Service):
     Attributes:
         is_hosted: Set by a connector host. The source is then listed by `Describe`, and pushes only
             to a sidecar that has announced its address, never to the default one.
+        on_failure: Set by a connector host. Called with the error when the handler fails, and with
+            None once the handler has run for `RECOVERED_S` seconds.
     """
 
     kind = info_pb2.KIND_SOURCE
     is_hosted = False
+    on_failure: Callable[[BaseException | None], None] | None = None
 
     def __init__(self, function: Callable[..., Any], options: Options) -> None:
         super().__init__(function, options)
@@ -122,7 +126,7 @@ class Pushing:
         async with client:
             while True:
                 try:
-                    await source.function(ctx=PushContext(client.push))
+                    await _call(source, PushContext(client.push))
                 except handler_errors(self._stopping):
                     if self._stopping:
                         _log.exception("source %s failed while stopping", source.name)
@@ -132,6 +136,21 @@ class Pushing:
                     pause = min(2 * pause, RESTART_MAX_S)
                 else:
                     return
+
+
+async def _call(source: PushSource, ctx: PushContext) -> None:
+    """Run the handler once, and report its failure or recovery to `on_failure`."""
+    report = source.on_failure or (lambda _: None)
+    recovered = asyncio.get_running_loop().call_later(RECOVERED_S, report, None)
+    try:
+        await source.function(ctx=ctx)
+    except Exception as error:
+        report(error)
+        raise
+    else:
+        report(None)
+    finally:
+        recovered.cancel()
 
 
 def _tell_failure(task: asyncio.Task[None]) -> None:
