@@ -162,8 +162,9 @@ def panel(index: int, title: str, text: str, query: str, unit: str, *, top: int)
 
 FREE = {"resources"}
 """Values that have defaults but are passed to Kubernetes without validation."""
-NUMERIC = {"tag", "secret", "className", "size"}
+NUMERIC = {"tag", "secret", "className", "size", "namespace"}
 """Strings that YAML and `--set` turn into integers when they consist of digits."""
+NAME = "^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"
 DIGEST = {"type": ["string", "null"], "pattern": "^(sha256:[0-9a-f]{64})?$"}
 
 
@@ -184,6 +185,21 @@ def schema_of(value: Any, key: str = "") -> Data:
 def values_schema() -> Data:
     """Return the schema against which Helm validates the chart's values."""
     schema = schema_of(yaml.safe_load((CHART / "values.yaml").read_text()))
+    host = schema["properties"]["connectorHostDefaults"]
+    keys = host["properties"]
+    # A Secret's name becomes part of a volume's name.
+    keys["secrets"]["items"] = {"type": ["string", "integer"], "pattern": NAME, "maxLength": 47}
+    for allowed in keys["policy"]["properties"].values():
+        if allowed["type"] == "array":
+            allowed["items"] = {"type": "string"}
+    webhooks = keys["webhooks"]["properties"]
+    webhooks["type"] = {"enum": ["ClusterIP", "NodePort", "LoadBalancer"]}
+    port = {"type": "integer", "minimum": 1, "maximum": 65_535}
+    webhooks["ports"] |= {"items": port, "uniqueItems": True}
+    schema["properties"]["connectorHosts"] |= {
+        "propertyNames": {"pattern": NAME},
+        "additionalProperties": {"$ref": "#/properties/connectorHostDefaults"},
+    }
     schema["properties"]["global"] = {"type": "object"}  # Set by parent charts.
     return {"$schema": "https://json-schema.org/draft-07/schema#", **schema}
 

@@ -1,15 +1,15 @@
 image:
-  # Required. The registry of the conveyor-router and conveyor-kubernetes images, such as
-  # registry.example/team.
+  # Required. The registry of Conveyor's images, such as registry.example/team.
   registry: ""
   # Defaults to the chart's appVersion.
   tag: ""
   # Pins an image by digest (sha256:...), which takes precedence over the tag. The sidecar's digest
-  # is used only in the `conveyor inject` command that Helm prints.
+  # is used for connector hosts and in the `conveyor inject` command that Helm prints.
   digests:
     router: ""
     kubernetes: ""
     sidecar: ""
+    connectors: ""
   pullPolicy: IfNotPresent
 
 # Disables TLS and authentication between routers, sidecars and clients. Use it only on a trusted
@@ -59,7 +59,67 @@ controller:
   podAnnotations: {}
   pod: {}
 
-# Describes the pods that `conveyor inject` has connected to these routers.
+# Connector hosts by name, such as {shop: {policy: {connectors: [postgres], connect: ["db:5432"]}}}.
+# Each entry becomes a StatefulSet, and takes the keys of connectorHostDefaults.
+connectorHosts: {}
+
+# The defaults of every entry of connectorHosts. Mappings are merged, and lists are replaced.
+connectorHostDefaults:
+  # Defaults to the entry's name. It must exist and, unless `insecure` is set, have the ConfigMap
+  # conveyor-ca.
+  namespace: ""
+  replicas: 1
+  # What manifests may use; see docs/connector-hosts.md. `connectors` is required.
+  policy:
+    connectors: []
+    read: []
+    write: []
+    connect: []
+    listen: []
+    cloudIdentity: false
+  # Labels for the `match.labels` of stages.
+  labels: {}
+  # Secrets that manifests may refer to as ${file:NAME/KEY}. Only the sidecar mounts them.
+  secrets: []
+  # Each pod's volume, for dead letters, spilled records and the connectors' state.
+  storage:
+    size: 10Gi
+    className: null
+  # A Secret with a PostgreSQL URL. If set, connectors keep their state there instead of on the
+  # volume, so that it follows a stage to another pod.
+  state:
+    secret: ""
+    key: url
+  # Additional volumes of the pod, and where the host mounts them.
+  volumes: []
+  volumeMounts: []
+  # If `ports` is set, the Service RELEASE-connectors-NAME-webhooks forwards them to the hosts.
+  webhooks:
+    ports: []
+    type: ClusterIP
+    annotations: {}
+    # With networkPolicy.sidecars, the peers that may connect, in the format of a NetworkPolicy's
+    # `from`. Empty means all.
+    from: []
+  # The host's variables and resources. It runs one process for each pipeline.
+  env: {}
+  resources:
+    requests: {cpu: 250m, memory: 512Mi}
+  sidecar:
+    # Sidecar settings, and the variables that manifests refer to as ${env:NAME}.
+    env: {}
+    envFrom: []
+    resources:
+      requests: {cpu: 100m, memory: 128Mi}
+  # The host stops within 25 seconds, and then the sidecar drains for up to 25.
+  terminationGracePeriodSeconds: 55
+  podAnnotations: {}
+  pod: {}
+  serviceAccount:
+    # For example, a cloud IAM role for policy.cloudIdentity.
+    annotations: {}
+
+# Describes the pods that `conveyor inject` has connected to these routers, and connector hosts.
 sidecars:
   # Their namespaces, for monitoring and NetworkPolicies. Empty means all. Set it if the cluster has
   # several releases.
