@@ -118,3 +118,10 @@ def test_a_roll_that_is_interrupted_at_any_step_writes_each_row_once(tmp_path, c
     lines = [line for file in files_in(tmp_path) for line in file.read_text().splitlines()]
     assert [json.loads(line)["id"] for line in lines] == [0, 2, 1, 3]
     assert not [*tmp_path.rglob("*.piece"), *tmp_path.glob("_conveyor/rolled/*")]
+
+
+def test_a_declared_decimal_keeps_every_digit_of_a_json_number(tmp_path):
+    record = Record(b'{"n":12345678901234567.89}', headers={"conveyor-columns": '{"n":"decimal"}'})
+    write_sink(FilesSink, {"path": str(tmp_path / "out")}, tmp_path, [record])
+    (file,) = files_in(tmp_path / "out")
+    assert parquet.read_table(file).to_pylist() == [{"n": Decimal("12345678901234567.89")}]

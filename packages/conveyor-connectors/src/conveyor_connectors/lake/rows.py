@@ -48,8 +48,11 @@ def typed_row(payload: bytes, record: record_pb2.Record) -> dict[str, Any]:
     Raises:
         ValueError: It is not a JSON object, or a value is not of its declared type.
     """
-    row = _parsed(payload, _decode)
+    row, exact = _parsed(payload, _decode), None
     for name, kind in _declared(record.headers.get(HEADER, "")):
+        if kind == "decimal" and isinstance(row.get(name), float):  # Parsing may have rounded it.
+            exact = exact or text_row(payload)
+            row[name] = exact[name]
         if row.get(name) is not None:
             try:
                 row[name] = _CONVERSIONS[kind](row[name])
