@@ -1,6 +1,7 @@
 import pyarrow as pa
 import pytest
 from deltalake import DeltaTable, QueryBuilder
+from pydantic import ValidationError
 
 from conveyor_connectors.sinks.delta import DeltaSink
 from conveyor_connectors.testing import SinkConformance, write_sink
@@ -34,3 +35,9 @@ def test_a_merge_keeps_the_last_row_of_each_key_once(tmp_path):
     write_sink(DeltaSink, config, tmp_path, first[:3])  # A redelivery must not restore old rows.
     rows = sorted(tuple(row.values()) for row in rows_in(tmp_path / "table"))
     assert rows == [(1, 3, None), (2, 5, "a"), (3, 6, "b")]
+
+
+@pytest.mark.parametrize("rest", ["t?&endpoint=http://127.0.0.1:9", "%2e%2e/t", ".\t./t", ".. "])
+def test_a_url_that_could_evade_the_policy_is_invalid(rest):
+    with pytest.raises(ValidationError, match="URL of a Delta table"):
+        DeltaSink(path=f"s3://bucket/allowed/{rest}")

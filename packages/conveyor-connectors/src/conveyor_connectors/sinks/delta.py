@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from functools import partial
 from typing import Annotated, Literal, Self
 
-from pydantic import BeforeValidator, model_validator
+from pydantic import BeforeValidator, field_validator, model_validator
 
 from conveyor_connectors.connector import Connector, ConnectorType, Finding
 from conveyor_connectors.fields import listed
+from conveyor_connectors.files.s3 import is_s3
 from conveyor_connectors.lake.locations import Location
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Sink
@@ -35,6 +37,18 @@ class DeltaSink(Location, Connector):
     """With `merge`, the columns that identify a row."""
     partition_by: tuple[str, ...] = ()
     """The partition columns, if the sink creates the table."""
+
+    @field_validator("path")
+    @classmethod
+    def _check_plain(cls, path: str) -> str:
+        # Delta parses the path as a URL, which could name another prefix or server than the one
+        # that the policy has checked.
+        if is_s3(path) and (re.search(r"[?#%]| $", path) or not path.isprintable()):
+            raise ValueError(
+                "the URL of a Delta table cannot contain ?, #, % or control characters, or end "
+                "with a space"
+            )
+        return path
 
     @model_validator(mode="after")
     def _check_key(self) -> Self:
