@@ -13,6 +13,7 @@ from conveyor_connectors import Policy, Stage
 from conveyor_connectors.mapping.casts import Cast
 from conveyor_connectors.transforms.map import Map
 from conveyor_sdk import Record, Reject, sink, source
+from conveyor_sdk.tables.row_metadata import lost_time
 from conveyor_sdk.testing import run_pipeline, source_of
 
 STAGE = Stage("default/test", "map", "map", Policy(), "", "")
@@ -72,6 +73,11 @@ def test_steps(steps, expected):
     [
         ({"format": "csv", "columns": ["a", "b"]}, b'007,"x,y"', {"a": "007", "b": "x,y"}),
         ({"format": "key-value"}, b'a=it\'s b="x y" c', {"a": "it's", "b": "x y", "c": None}),
+        (
+            {"format": "key-value"},
+            rb'a=C:\x b="\"\\\n" c=""',
+            {"a": r"C:\x", "b": r'"\\n', "c": ""},
+        ),
         ({"format": "pattern", "pattern": r"(?P<a>\d+)(?P<b>x)?"}, b"n 12", {"a": "12", "b": None}),
         ({"format": "json", "field": "a"}, b'{"a": "[1]"}', {"a": [1]}),
     ],
@@ -126,6 +132,9 @@ def test_metadata_and_column_types():
         ({"set": {"b": "cel: 1.0 / value.a"}}, {"a": 0.0}, "division by zero"),
         ({"rename": {"a": "b"}}, {"a": 1, "b": 2}, "'b' already exists"),
         ({"validate": '{"properties": {"a": {"minimum": 2}}}'}, {"a": 1}, "field 'a': 1 is less"),
+        ({"set": {"b": "cel: value.a"}}, b'{"a":12345678901234567.89}', "more digits than"),
+        ({"mask": ["a.card"], "missing": "ignore"}, {"a": [{"card": 1}]}, "leads into an array"),
+        ({"parse": {"format": "key-value"}}, b'a="x', "not closed"),
         ({"drop": ["a"]}, b"plain text", "make parse the first step"),
     ],
 )
@@ -143,6 +152,7 @@ def test_a_failure_names_its_cause(step, payload, message):
         ({"cast": {"a": "int"}}, "'int' is not one of"),
         ({"cast": {"a": "decimal(10"}}, "in quotes"),
         ({"parse": {"format": "pattern", "pattern": "(?P<a>x)(?=y)"}}, "not valid RE2"),
+        ({"parse": {"format": "csv", "columns": ["a", "a"]}}, "the same name"),
         ({"validate": '{"$ref": "urn:other"}'}, "not a usable JSON Schema"),
     ],
 )
@@ -192,6 +202,7 @@ def test_casts(cast, value, expected):
         ("date", "2025-01-01T10:00", "time of day"),
         ("time", "2025-01-01T10:00", "set timeZone"),
         ("time", "2025-01-01T10:00:00.123456789Z", "finer than"),
+        (BERLIN, 1701011201230, "unix or unix-ms"),
         (BERLIN, "2025-10-26 02:30", "skips or repeats"),
     ],
 )
@@ -242,3 +253,28 @@ def test_tables_and_records_can_alternate():
     parts = [{"a": "1"}, pa.table({"a": ["2", "3"]}), {"a": "4"}]
     run = run_pipeline(tables(*parts), Map(steps=[{"cast": {"a": "integer"}}]).build(STAGE))
     assert run.written == [{"a": number} for number in (1, 2, 3, 4)]
+
+
+@pytest.mark.parametrize("last", [{"select": ["n"]}, {"mask": ["no"]}, {"drop": ["at"]}])
+def test_the_key_and_event_time_of_a_row_outlive_their_columns(last):
+    table = pa.table({"id": [7], "at": ["2025-01-01T00:00:00Z"], "n": [1]})
+    steps, seen = [{"key": "id"}, {"eventTime": "at"}, {"rename": {"id": "no"}}, last], []
+
+    @sink
+    def take(record: Record) -> None:
+        seen.append((record.key, record.event_time))
+
+    run_pipeline(tables(table), Map(steps=steps).build(STAGE), take)
+    assert seen == [(b"7", datetime(2025, 1, 1, tzinfo=UTC))]
+
+
+def test_a_dropped_time_column_is_reported_downstream_after_a_rename():
+    table = pa.table({"id": [7], "at": [datetime(2025, 1, 1, tzinfo=UTC)]})
+    steps, seen = [{"rename": {"id": "no"}}, {"drop": ["at"]}], []
+
+    @sink
+    def take(rows: pa.Table) -> None:
+        seen.append(lost_time(rows))
+
+    run_pipeline(tables(table, key="id", event_time="at"), Map(steps=steps).build(STAGE), take)
+    assert seen == ["map"]

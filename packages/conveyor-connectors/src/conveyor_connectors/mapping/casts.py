@@ -158,6 +158,10 @@ class Cast(Settings):
         text = text_of(value).strip()
         if self.format is not None and not isinstance(value, date):
             return datetime.strptime(text, self.format)
+        if re.fullmatch(
+            r"\d{9,}(\.\d*)?", text
+        ):  # Python would read 1701011201230 as a day in 1701.
+            raise ValueError("it is a number; give its format, such as unix or unix-ms")
         try:
             return datetime.fromisoformat(text)
         except ValueError:

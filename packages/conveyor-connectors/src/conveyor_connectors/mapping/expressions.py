@@ -122,7 +122,9 @@ def _to_cel(value: Any, name: str) -> Any:
     elif isinstance(value, list | tuple):
         return [_to_cel(one, name) for one in value]
     elif isinstance(value, msgspec.Raw):  # A JSON number that is kept as it was written.
-        return float(bytes(value))
+        number = Decimal(bytes(value).decode())
+        # Many programs print a double with 17 digits, although fewer would identify it.
+        return float(number) if len(number.as_tuple().digits) <= 17 else _to_cel(number, name)
     elif isinstance(value, Decimal):
         if Decimal(repr(float(value))) != value:
             raise ValueError(

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import csv
-import shlex
+import re
+from collections.abc import Iterator
 from functools import cached_property
 from importlib.util import find_spec
 from typing import Annotated, Any, Literal, Self
@@ -13,6 +14,17 @@ from pydantic import Field, model_validator
 
 from conveyor_connectors.connector import Settings
 from conveyor_connectors.mapping.casts import value_shown
+
+_QUOTED = re.compile(r'"((?:[^"\\]|\\.)*+)"', re.DOTALL)
+_WORD = re.compile(rf'(?:[^ \t\r\n"]|{_QUOTED.pattern})++|"', re.DOTALL)
+
+
+def _words(text: str) -> Iterator[str]:
+    """Split at whitespace outside quotes. A backslash escapes only within quotes."""
+    for word in _WORD.finditer(text):
+        if word[0] == '"':
+            raise ValueError("a quote is not closed")
+        yield _QUOTED.sub(lambda quoted: re.sub(r'\\(["\\])', r"\1", quoted[1]), word[0])
 
 
 def _number(text: str) -> float | msgspec.Raw:
@@ -43,6 +55,8 @@ class Parse(Settings):
     def _check_options(self) -> Self:
         if (self.format == "csv") != bool(self.columns):
             raise ValueError("columns is required with format: csv, and applies only there")
+        if len(set(self.columns)) < len(self.columns):
+            raise ValueError("two columns have the same name")
         if (self.format == "pattern") != (self.pattern is not None):
             raise ValueError("pattern is required with format: pattern, and applies only there")
         if self.pattern is not None and find_spec("re2") and not self._compiled.groupindex:
@@ -90,9 +104,7 @@ class Parse(Settings):
             if len(cells) != len(self.columns):
                 raise ValueError(f"it has {len(cells)} cells for {len(self.columns)} columns")
             return dict(zip(self.columns, cells, strict=True))
-        words = shlex.shlex(text, posix=True)
-        words.whitespace_split, words.commenters, words.quotes, words.escape = True, "", '"', "\\"
-        pairs = [word.partition("=") for word in words]
+        pairs = [word.partition("=") for word in _words(text)]
         fields = {key: value if equals else None for key, equals, value in pairs}
         if len(fields) != len(pairs):
             raise ValueError("a key occurs twice")

@@ -90,6 +90,9 @@ def _apply(step: Step, row: _Row) -> Sequence[_Row]:
     for field in [field for field, value in found.items() if value is _ABSENT]:
         if step.missing == "reject":
             raise step.lacks(field, list(row.value) if isinstance(row.value, dict) else [])
+        parent = _parent(row.value, field)[0] if step.mask or step.drop else None
+        if parent and isinstance(parent, list):  # Ignoring it would let the values through.
+            raise ValueError(f"the path {field!r} leads into an array; unnest that first")
         del found[field]
     if step.expressions:
         return _compute(step, row)

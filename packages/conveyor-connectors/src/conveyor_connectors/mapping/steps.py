@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hmac
+from collections.abc import Sequence
 from functools import cached_property
 from importlib.util import find_spec
 from typing import Annotated, Any, Literal, Self
@@ -186,3 +187,21 @@ class Step(Settings):
             f"there is no field {field!r}; the fields are {', '.join(present[:30]) or 'none'}. "
             "If it is optional, add `missing: ignore` to the step"
         )
+
+
+def work_on_tables(steps: Sequence[Step]) -> bool:
+    """Return whether the steps give the same result on a table as on its rows.
+
+    A table keeps keys and event times in columns, so later steps must leave those columns intact.
+    """
+    kept: dict[str, str] = {}
+    for step in steps:
+        changed = {*(step.drop or ()), *(step.assign or ()), *step.conversions}
+        if not step.works_on_columns or any(
+            name in changed or (step.select and name not in step.select) for name in kept.values()
+        ):
+            return False
+        kept = {role: (step.rename or {}).get(name, name) for role, name in kept.items()}
+        if field := step.key or step.event_time:
+            kept[step.operation] = field
+    return True

@@ -20,7 +20,7 @@ from conveyor_sdk import Partial, Reject
 from conveyor_sdk.handlers.tabular.bad_rows import SAMPLE_ROWS, TableRejected
 from conveyor_sdk.handlers.tabular.batches import Batch
 from conveyor_sdk.tables import Keyed
-from conveyor_sdk.tables.row_metadata import Columns
+from conveyor_sdk.tables.row_metadata import Columns, lost_time, with_lost_time
 
 CACHED_RESULTS_MAX = 20_000
 CACHED_TEXT_MAX = 100
@@ -38,10 +38,10 @@ Results = dict[tuple[Any, ...], Any]
 
 
 class TableMapper:
-    """Applies steps for which `works_on_columns` holds."""
+    """Applies steps for which `work_on_tables` holds, in the service `name`."""
 
-    def __init__(self, steps: Sequence[Step]) -> None:
-        self._steps = steps
+    def __init__(self, steps: Sequence[Step], name: str) -> None:
+        self._steps, self._name = steps, name
         self._caches: dict[tuple[object, ...], Results] = {}
 
     def apply(self, batch: Batch) -> pa.Table | Keyed:
@@ -63,9 +63,9 @@ class TableMapper:
             raise Partial(run.failures)
         if run.names == batch.columns:
             return run.table
-        return Keyed(
-            run.table, *(one if one in run.table.schema.names else "" for one in run.names)
-        )
+        key, event_time = (one if one in run.table.schema.names else "" for one in run.names)
+        lost_by = self._name if batch.columns.event_time else lost_time(batch.received)
+        return Keyed(with_lost_time(run.table, "" if event_time else lost_by), key, event_time)
 
 
 class _Run:

@@ -9,7 +9,7 @@ from pydantic import Field
 
 from conveyor_connectors.connector import Connector, ConnectorType
 from conveyor_connectors.mapping.records import RecordMapper
-from conveyor_connectors.mapping.steps import Step
+from conveyor_connectors.mapping.steps import Step, work_on_tables
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Record, Transform, transform
 
@@ -18,7 +18,8 @@ class Map(Connector):
     """Filters, reshapes, converts and masks records with a list of steps.
 
     A record for which a step fails becomes a dead letter. Tables stay tables, unless a step is
-    `parse`, `unnest`, `validate` or `headers`, names a path with a dot, or reads `record.*`.
+    `parse`, `unnest`, `validate` or `headers`, names a path with a dot, reads `record.*`, or
+    changes or removes the field of an earlier `key` or `eventTime` step.
     """
 
     connector_type = ConnectorType(
@@ -43,9 +44,9 @@ steps:
         def on_record(record: Record[bytes]) -> Iterator[Record[bytes]]:
             yield from mapper.apply(record)
 
-        if not all(step.works_on_columns for step in self.steps):
+        if not work_on_tables(self.steps):
             return on_record
         from conveyor_connectors.mapping.tables import TableMapper  # noqa: PLC0415
         from conveyor_sdk.handlers.tabular.either import EitherTransform  # noqa: PLC0415
 
-        return EitherTransform(on_record, TableMapper(self.steps).apply)
+        return EitherTransform(on_record, TableMapper(self.steps, stage.service).apply)
