@@ -5,6 +5,7 @@ from aiohttp import web
 
 from conveyor_connectors.sinks.http import HttpSink
 from conveyor_sdk import Busy, Context, Partial, Record, Reject, Retry
+from conveyor_sdk.process import redaction
 
 pytestmark = pytest.mark.asyncio
 
@@ -68,3 +69,16 @@ async def test_a_batch_is_split_until_the_bad_records_are_found(stage, serve_htt
     failures = {index: type(error) for index, error in raised.value.failures.items()}
     assert written == [1, 2, 4, 5, 6]
     assert failures == {0: Reject, 3: Reject} | dict.fromkeys(range(7, 13), Busy)
+
+
+async def test_a_reason_has_no_part_of_a_secret(stage, serve_http, monkeypatch):
+    async def echo(request):
+        return web.Response(status=400, text="x" * 190 + "hidden-token-0123")
+
+    url = f"{await serve_http(echo)}/hooks/hidden?wait=true"
+    monkeypatch.setattr(redaction, "_redactor", redaction.Redactor([url, "hidden-token-0123"]))
+    send = HttpSink(url=url).build(stage)
+    async with stage.resources:
+        with pytest.raises(Reject, match="responded with 400") as raised:
+            await send(Record(b"{}"), context(1))
+    assert "hidden" not in raised.value.reason

@@ -8,6 +8,7 @@ from aiohttp import web
 from conveyor_connectors import Forbidden, Policy
 from conveyor_connectors.sources.http import HttpSource
 from conveyor_sdk import Busy, Unreadable
+from conveyor_sdk.process import redaction
 
 pytestmark = pytest.mark.asyncio
 
@@ -155,3 +156,35 @@ async def test_a_revoked_access_token_is_renewed(stage, serve_http):
     auth = {"oauth2": {"tokenUrl": url, "clientId": "id", "clientSecret": "secret"}}
     events = await read(stage, url=url, auth=auth, records="data", paging=PAGING["token"])
     assert (values(events), len(issued)) == (ROWS, 2)
+
+
+@pytest.mark.parametrize("start", ["0", "2025-01-01", "yesterday"])
+async def test_a_cursor_drops_neither_equal_records_nor_another_kind(stage, serve_http, start):
+    rows = [{"at": 1750000000, "sold": 1}] * 2
+
+    async def respond(request):
+        return web.json_response(rows)
+
+    cursor = {"field": "at", "parameter": "since", "start": start}
+    events = await read(stage, url=await serve_http(respond), cursor=cursor)
+    assert (values(events), events[-1][1][1]) == (rows, "1750000000")
+
+
+async def test_a_failing_page_number_does_not_repeat_the_earlier_pages(stage, serve_http):
+    async def respond(request):
+        return web.Response(status=404) if request.query["page"] == "2" else await paged(request)
+
+    config = HttpSource(url=await serve_http(respond), records="data", paging=PAGING["page"])
+    with pytest.raises(Busy, match="404"):
+        await anext(config.build(stage)(resume=[1, None, None, "2"]))
+
+
+async def test_a_position_does_not_store_a_secret_from_a_link(stage, serve_http, monkeypatch):
+    async def respond(request):
+        link = {} if "page" in request.query else {"Link": '<?key=s3cret&page=2>; rel="next"'}
+        return web.json_response(ROWS, headers=link)
+
+    monkeypatch.setattr(redaction, "_redactor", redaction.Redactor(["s3cret"]))
+    events = await read(stage, url=await serve_http(respond), paging={"type": "link"})
+    assert values(events) == ROWS * 2
+    assert "s3cret" not in repr([position for _, position in events])

@@ -25,13 +25,14 @@ from yarl import URL
 from conveyor_connectors.http.settings import ClientSettings, OAuth2, is_header_value
 from conveyor_connectors.policy import Policy
 from conveyor_sdk import Busy
+from conveyor_sdk.process.redaction import redacted
 
 RESPONSE_BYTES_MAX = 64 << 20
 RETRY_AFTER_MAX_S = 24 * 3600
 REDIRECTS_MAX = 5
 TOKEN_MARGIN_S = 30
 _REDIRECTS = frozenset({301, 302, 303, 307, 308})
-_EXCERPT_BYTES = 200
+_EXCERPT_CHARACTERS, _REDACTED_BYTES = 200, 64 << 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,13 +58,15 @@ class Response:
     @property
     def summary(self) -> str:
         """The status and the start of the body, for a message."""
-        excerpt = " ".join(self.body[:_EXCERPT_BYTES].decode(errors="replace").split())
+        start = redacted(self.body[:_REDACTED_BYTES].decode(errors="replace"))
+        excerpt = " ".join(start[:_EXCERPT_CHARACTERS].split())
         return f"{shown(self.url)} responded with {self.status}{': ' if excerpt else ''}{excerpt}"
 
 
 def shown(url: URL) -> str:
     """Return a URL for a message, without its query, which may contain a key."""
-    return str(url.with_user(None).with_query(None).with_fragment(None))
+    whole = redacted(str(url.with_user(None).with_fragment(None)))  # The URL may be one secret.
+    return whole.partition("?")[0]
 
 
 class _PolicyResolver(AbstractResolver):

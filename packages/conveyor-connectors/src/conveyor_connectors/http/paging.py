@@ -9,7 +9,7 @@ from typing import Annotated, Literal, Self
 from pydantic import Field, model_validator
 
 from conveyor_connectors.connector import Settings
-from conveyor_connectors.fields import Count, Flag
+from conveyor_connectors.fields import Count, Flag, Mark
 
 
 class Paging(Settings):
@@ -47,7 +47,7 @@ class Paging(Settings):
 class Cursor(Settings):
     """Requests only the records that are new since the previous poll."""
 
-    field: str
+    field: Annotated[str, Mark.ORIGIN]
     """The field that grows with each new or changed record: a number, a time or a string."""
     parameter: str
     """The query parameter that receives the greatest value so far, such as `updated_since`."""
@@ -55,7 +55,8 @@ class Cursor(Settings):
     """The value for the first request. If unset, that request omits the parameter."""
     sorted: Flag = False
     """Whether the API returns records in ascending order of `field`. The cursor then advances with
-    each page instead of after the last one.
+    each page instead of after the last one. Unless the values are unique, this needs a `parameter`
+    that includes records with an equal value.
     """
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+from collections import Counter
 from collections.abc import AsyncIterator, Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -18,6 +19,7 @@ from conveyor_connectors.http import bodies
 from conveyor_connectors.http.client import Client, Response, joined, shown
 from conveyor_connectors.http.paging import cursor_order
 from conveyor_sdk import Advance, Busy, CodecError, Reject, Unreadable
+from conveyor_sdk.process.redaction import redacted
 
 if TYPE_CHECKING:
     from conveyor_connectors.sources.http import HttpSource
@@ -46,15 +48,21 @@ class Poller:
 
     def __init__(self, config: HttpSource, client: Client) -> None:
         self._config, self._client = config, client
-        self._emitted: dict[bytes, str | None] = {}
-        """The cursor value by digest of the records that the next poll may return again."""
+        self._emitted: Counter[tuple[str | None, bytes]] = Counter()
+        """By cursor value and digest, the emitted records that the next poll may return again."""
+        self._seen: Counter[tuple[str | None, bytes]] = Counter()
+        """The same for the current poll, which may contain identical records."""
 
     async def read(self, resume: Any) -> AsyncIterator[object]:
         """Yield records with their positions, for one poll or for ever."""
         position = self.first_position() if resume is None else _decoded(resume)
+        paging = self._config.paging
+        counts = paging is not None and paging.first_page is not None
         while True:
             digests: set[bytes] = set()
-            is_resumed, is_done = position.page is not None, False
+            self._seen.clear()
+            # A number does not expire. Restarting for it would repeat the earlier pages endlessly.
+            is_resumed, is_done = position.page is not None and not counts, False
             while not is_done:
                 response = await self._client.request("GET", self.url_of(position))
                 if is_resumed and response.status in _EXPIRED:
@@ -140,7 +148,8 @@ class Poller:
             values = [one for item in items if (one := bodies.scalar(item, cursor.field))]
             if not values:
                 raise Busy(f"no record of the page has the field {cursor.field!r}; check cursor")
-            earlier = [one for one in (greatest, position.since) if one is not None]
+            kinds = {cursor_order(value)[0] for value in values}
+            earlier = [o for o in (greatest, position.since) if o and cursor_order(o)[0] in kinds]
             greatest = max([*earlier, *values], key=cursor_order)
         if page is None:
             return Position(greatest or position.since)
@@ -158,17 +167,22 @@ class Poller:
             except CodecError as error:
                 yield Unreadable(item, f"{shown(self._client.url)}: {error}"), position
         kept = {start.since, end.since, end.greatest, None}
-        self._emitted = {digest: value for digest, value in self._emitted.items() if value in kept}
+        self._emitted = Counter({one: n for one, n in self._emitted.items() if one[0] in kept})
+        self._seen = Counter({one: n for one, n in self._seen.items() if one[0] in kept})
 
     def _is_new(self, item: bytes, start: Position) -> bool:
         """Filter what earlier polls emitted. A record at the cursor value itself may be new."""
         if self._config.cursor is None:
             return True
-        value, digest = bodies.scalar(item, self._config.cursor.field) or None, _digest(item)
-        if value and start.since and cursor_order(value) < cursor_order(start.since):
-            return False
-        is_new = digest not in self._emitted
-        self._emitted[digest] = value
+        value = bodies.scalar(item, self._config.cursor.field) or None
+        if value and start.since:
+            own, since = cursor_order(value), cursor_order(start.since)
+            if own[0] == since[0] and own < since:  # `start` may be of another kind, as `-7d` is.
+                return False
+        record = value, _digest(item)
+        self._seen[record] += 1
+        is_new = self._seen[record] > self._emitted[record]
+        self._emitted[record] += is_new
         return is_new
 
     def _restart(self, position: Position) -> Position:
@@ -178,7 +192,9 @@ class Poller:
 
     def _encoded(self, position: Position) -> list[object]:
         is_sorted = self._config.cursor is not None and self._config.cursor.sorted
-        if is_sorted or len(msgspec.json.encode(position)) > POSITION_BYTES:
+        # A link may repeat an API key, which must not be stored in the routers.
+        has_secret = position.page is not None and redacted(position.page) != position.page
+        if is_sorted or has_secret or len(msgspec.json.encode(position)) > POSITION_BYTES:
             position = self._restart(position)
         return [FORMAT, *position]
 

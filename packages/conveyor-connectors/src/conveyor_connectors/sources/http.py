@@ -46,7 +46,9 @@ interval: 1m"""
     url: Annotated[Url | None, Mark.ADDRESS, Mark.ORIGIN] = None
     """The URL to poll. Give either `url` or `listen`."""
     parameters: dict[str, str] = Field(default_factory=dict)
-    """Query parameters to add to `url`, such as the page size."""
+    """Query parameters to add to `url`, such as the page size. Put those that select the input in
+    `url`, because a change here keeps the stored cursor.
+    """
     paging: Paging | None = None
     """How to request further pages. If unset, each poll is one request."""
     cursor: Cursor | None = None
