@@ -223,3 +223,11 @@ def test_json_is_validated_and_loses_a_schema_id():
     for corrupt in (b"", b"{", b"{} x", b'"\xff"', b"NaN", b"[" * 100_000):
         with pytest.raises(ValueError, match="is not JSON"):
             decoder.decode(corrupt)
+
+
+def test_a_protobuf_struct_is_decoded_in_the_same_order_by_every_process():
+    schema = """syntax = "proto3"; import "google/protobuf/struct.proto";
+        message M { google.protobuf.Struct s = 1; }"""
+    codec, names = ProtobufCodec(schema, {}), list("abcdefgh")
+    payload = json.dumps({"s": {"inner": dict.fromkeys(reversed(names), 1)}}).encode()
+    assert list(codec.decode(codec.encode(payload))[0]["s"]["inner"]) == names

@@ -73,9 +73,14 @@ def _seconds(duration: Any) -> object:
     return timedelta(seconds=duration.seconds, microseconds=duration.nanos // 1000)
 
 
+def _dynamic(message: Any) -> object:
+    """Sort the keys of a `Struct`, whose order differs between processes."""
+    return msgspec.to_builtins(json_format.MessageToDict(message), order="sorted")
+
+
 _READERS: dict[str, Callable[[Any], object]] = {
     **dict.fromkeys(_WRAPPERS, lambda one: one.value),
-    **dict.fromkeys(_DYNAMIC, json_format.MessageToDict),
+    **dict.fromkeys(_DYNAMIC, _dynamic),
     "google.protobuf.Timestamp": lambda one: _with_nanoseconds(one.ToDatetime(UTC), one.nanos),
     "google.protobuf.Duration": _seconds,
     "google.type.Date": lambda one: date(one.year, one.month, one.day),
