@@ -50,7 +50,8 @@ class _Selection(Settings):
     """
     changed: Literal["stop", "reread", "ignore"] = "stop"
     """What to do when a file that was read is overwritten: wait for you, read all its rows again,
-    or skip it. Lines that are appended to an uncompressed text file are always read, once.
+    or skip it. Lines that are appended to an uncompressed text file are read once, provided that
+    the file ended with a line feed and is not UTF-16. Otherwise it counts as overwritten.
     """
     s3: S3Settings = Field(default_factory=S3Settings)
     """The server and credentials for an `s3://` path."""
