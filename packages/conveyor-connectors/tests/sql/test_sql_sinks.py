@@ -125,6 +125,27 @@ def test_the_text_of_a_table_is_parsed_strictly(db):
     assert db.rows() == [(1, Decimal("1.5"), "a")]
 
 
+@pytest.mark.parametrize(
+    ("kind", "good", "bad"),
+    [
+        ("integer", "7", "0xFFFFFFFFFFFFFFFF"),
+        ("decimal(10,2)", "7.25", str(2**128 + 5)),
+        ("decimal(38,18)", "7.25", "9" * 30),
+        ("date", "2024-02-29", "0000-01-01"),
+    ],
+)
+def test_text_that_arrow_would_misread_is_rejected(db, kind, good, bad):
+    (reason,) = db.write([pa.table({"n": [good, bad]})], types={"n": kind})
+    assert "column 'n'" in reason
+    assert len(db.rows()) == 1
+
+
+def test_only_a_tombstone_header_that_is_true_deletes(sqlite_db):
+    kept = Record({"id": 1, "n": 2}, headers={"conveyor-tombstone": "false"})
+    assert sqlite_db.write([{"id": 1, "n": 1}, kept], **UPSERT) == []
+    assert sqlite_db.rows() == [(1, 2)]
+
+
 def test_a_constraint_rejects_one_row_and_keeps_the_rest_of_the_call(main_db):
     db = main_db
     db.sql("CREATE TABLE t (id INTEGER PRIMARY KEY, n INTEGER CHECK (n > 0))")

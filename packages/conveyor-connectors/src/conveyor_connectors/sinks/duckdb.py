@@ -26,6 +26,8 @@ class DuckdbSink(SqlSink):
     row that does not fit, has a NUL character or violates a constraint is a dead letter. A redriven
     upsert overwrites later changes of its key.
 
+    Numbers inside a list, struct or map column are converted by DuckDB, which may round them.
+
     DuckDB lets only one process open a file for writing. The sink closes the file after half a
     second without records, and records wait while another process has it open. Access to other
     files and to extensions is switched off.

@@ -26,8 +26,8 @@ class PostgresSink(SqlSink):
     row that does not fit, has a NUL character or violates a constraint is a dead letter. A redriven
     upsert overwrites later changes of its key.
 
-    Nested values are stored as `jsonb`, or as arrays in an existing array column. A field's name of
-    more than 63 bytes is shortened and ends in a digest.
+    Nested values are stored as `jsonb`, or as arrays in an existing array column, whose type may
+    round the elements. A field's name of more than 63 bytes is shortened and ends in a digest.
     """
 
     connector_type = ConnectorType(

@@ -101,8 +101,9 @@ class SqlSink(Connector):
     """The table, written as in SQL: `orders`, `shop.orders` or `"Daily Orders"`."""
     mode: Literal["append", "ignore", "upsert"] = "append"
     """`append` inserts every row, and `ignore` skips a row whose key exists. `upsert` updates the
-    fields that a record has and keeps the others, and a record with the header `conveyor-tombstone`
-    deletes its key. `upsert` needs `order: key` or `order: partition` on all upstream edges.
+    fields that a record has and keeps the others, and a record with the header
+    `conveyor-tombstone: true` deletes its key. `upsert` needs `order: key` or `order: partition` on
+    all upstream edges.
     """
     key: tuple[ColumnName, ...] | ColumnName = ()
     """The column or columns that identify a row, and the primary key of a table that the sink

@@ -14,6 +14,7 @@ import pyarrow.compute as pc
 
 from conveyor_connectors.sql.schema import Column, Table
 from conveyor_sdk.destinations.formats.table_columns import python_values
+from conveyor_sdk.tables.casts import checked_cast
 
 _TYPES = {
     "integer": pa.int64(),
@@ -27,7 +28,7 @@ _TYPES = {
 }
 _UUID = "^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$"
 _PARSED = ("integer", "float", "decimal", "date", "timestamp", "timestamptz")
-"""The kinds that Arrow parses from text at least as strictly as `values.py`."""
+"""The kinds that Arrow may parse from text, with the checks in `fitted`."""
 
 
 def portable_type(kind: pa.DataType) -> str:
@@ -77,11 +78,12 @@ def fitted(array: pa.Array, column: Column) -> pa.Array | None:
     if not is_cast or is_rounded or (target := _exact_type(array.type, column)) is None:
         return None
     try:
-        result = array if array.type == target else array.cast(target)
+        result = array if array.type == target else checked_cast(array, target)
     except (pa.ArrowInvalid, pa.ArrowNotImplementedError):
         return None
-    if given == "text" and kind == "float" and pc.any(pc.is_inf(result)).as_py():
-        return None  # Arrow parses 1e999 as infinity.
+    is_parsed_time = given == "text" and pa.types.is_temporal(target)
+    if is_parsed_time and pc.any(pc.starts_with(array, "000")).as_py():
+        return None  # Arrow also parses the year 0, or reaches it through an offset.
     return result
 
 

@@ -49,6 +49,11 @@ class Rows:
     faults: dict[int, str] = field(default_factory=dict)
 
 
+def is_tombstone(record: record_pb2.Record) -> bool:
+    """Return whether a record deletes its key."""
+    return record.headers.get(TOMBSTONE) == "true"
+
+
 def table_rows(table: pa.Table) -> Rows:
     """Return the rows of an Arrow table.
 
@@ -83,7 +88,7 @@ def json_rows(
         if HEADER in found:
             headers[found[HEADER]] = None
         try:
-            if TOMBSTONE in found:
+            if is_tombstone(record):
                 rows.deletes.add(index)
                 value = _deleted_key(payload, record.key, keys)
             elif type(value := _decode(payload)) is not dict:

@@ -16,7 +16,7 @@ import pyarrow as pa
 
 from conveyor_connectors.sql.dialects.base import Backend
 from conveyor_connectors.sql.settings import SqlSink
-from conveyor_connectors.sql.writing.rows import TOMBSTONE, Rows, json_rows, table_rows
+from conveyor_connectors.sql.writing.rows import Rows, is_tombstone, json_rows, table_rows
 from conveyor_connectors.sql.writing.writer import write_rows
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Reject, Sink
@@ -92,6 +92,6 @@ def _rows_of(batch: Batch, keys: Sequence[str]) -> Rows:
         records = [batch.records[place] for place in batch.inputs]
         return json_rows(batch.received[0].to_pylist(), records, keys)
     rows = table_rows(batch.received)
-    if deleting := [place for place in batch.inputs if TOMBSTONE in batch.records[place].headers]:
+    if deleting := [place for place in batch.inputs if is_tombstone(batch.records[place])]:
         rows.deletes = set(np.flatnonzero(np.isin(batch.places, deleting)).tolist())
     return rows
