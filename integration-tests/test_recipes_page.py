@@ -73,6 +73,7 @@ class Site:
         self.sidecar = cluster.add_sidecar("sidecar", port, [unused], shared | own)
         command = [program("conveyor-connectors"), "--policy=policy.yaml", "--state=state"]
         self.host = cluster.add("host", command, shared)
+        self.host.directory = cluster.directory
         cluster.start()
 
     def set_secrets(self, secrets: Mapping[str, str]) -> None:

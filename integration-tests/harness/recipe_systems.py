@@ -199,7 +199,7 @@ class Systems:
             payment = {"id": 2**60 + n, "status": "settled" if n % 4 else "declined"}
             send("payments", key, payment | {"card": f"411111111111{n:04}", "email": "a@b.example"})
             if n % 4:
-                self._payments.append((b"%d" % key, payment | {"card": f"{'*' * 12}{n:04}"}))
+                self._payments.append((b"%d" % key, payment | {"card": f"****{n:04}"}))
         assert not self._producer.flush(kafka_clients.TIMEOUT_S)
 
     async def _send_webhook(self, number: int) -> None:
@@ -268,7 +268,8 @@ class Systems:
 
     def _compare_prices(self) -> tuple[Rows, Rows]:
         path = self.directory / "data" / "prices"
-        rows = DeltaTable(path).to_pyarrow_table().to_pylist() if path.exists() else []
+        files = DeltaTable(path).file_uris() if path.exists() else []
+        rows = [row for file in files for row in pq.ParquetFile(file).read().to_pylist()]
         names = ("sku", "price", "valid_from", "file")
         actual = sorted(tuple(row[name] for name in names) for row in rows)
         return actual, sorted(self._prices.values())
