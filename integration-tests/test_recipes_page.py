@@ -42,8 +42,8 @@ DENIED = {
     "csv-to-postgres": "password authentication failed",
     "postgres-to-duckdb": "password authentication failed",
     "api-to-sqlite": "401",
-    "kafka-to-s3": "ignature",
-    "mask-payments": "uthentication",
+    "kafka-to-s3": "403 SignatureDoesNotMatch for GET",
+    "mask-payments": "Invalid username or password",
 }
 TIMEOUT_S = 120
 

@@ -6,6 +6,7 @@ the first conditional write is preceded by a probe.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import timedelta
@@ -24,6 +25,10 @@ if TYPE_CHECKING:
 
 RETRIES = 2
 """Retries per request. After that the records wait, and the pipeline's status shows the reason."""
+_DENIAL = re.compile(
+    r"Error performing (\w+ \S+) .*403 Forbidden: .*?"
+    r"<Code>(.*?)</Code>\s*<Message>(.*?)\.?</Message>"
+)
 
 
 class ObjectBucket:
@@ -117,4 +122,8 @@ def _faults() -> Iterator[None]:
             raise OSError("the bucket does not exist; create it") from error
         raise
     except exceptions.BaseError as error:
-        raise OSError(f"{storage_error_text(error):.500}") from error
+        text = storage_error_text(error)
+        if denial := _DENIAL.search(text):
+            request, code, message = denial.groups()
+            text = f"403 {code} for {request}: {message}. Check the access key and its permissions"
+        raise OSError(f"{text:.500}") from error
