@@ -334,6 +334,23 @@ def test_an_idle_engine_drains_at_once() -> None:
     assert bench.got(Drained)
 
 
+def test_a_partition_whose_retries_fail_slowly_stays_reported_during_them() -> None:
+    bench, _ = reading()
+    refused = SourcePartitionFailed(bench.source, bench.stream, "0", FailureKind.REJECT, "gone", 0)
+
+    def unread_after(after_ms: int) -> int:
+        bench.do(Tick(), after_ms=after_ms)
+        return bench.engine.statistics().open["p", "src"].unread
+
+    for while_retried in (0, 1, 1):
+        bench.do(refused)
+        assert unread_after(59_000) == 1
+        assert unread_after(1_000) == while_retried
+        assert bench.one(OpenPartition).partition == "0"
+        assert unread_after(10_000) == while_retried
+    assert unread_after(10_000) == 0
+
+
 def test_a_partition_that_the_source_refuses_is_told_and_asked_for_again() -> None:
     """A rejected partition is reported, and retried each minute and when the source restarts."""
     bench, _ = reading()

@@ -169,6 +169,7 @@ class Partition:
         released: Whether it is ready for another owner; see `release`.
         clock: Its watermark.
         problem: Why it last could not be read.
+        opened_ms: When it was last opened.
         cuts: Its cut plan and the tables that wait for it, or None if it has had no tables.
     """
 
@@ -215,6 +216,7 @@ class Partition:
         self.clock = PartitionClock()
         self.failures = 0
         self.problem = ""
+        self.opened_ms = 0
         self.committed_ordinal = assigned.next_ordinal
         self._uncommitted_rows = 0
         self._asked_rows = 0  # Those of them that the latest `commit` covers.

@@ -68,6 +68,9 @@ from conveyor_sidecar.core.timers import Timer
 _REJECTED_AGAIN_MS = 60_000
 """A permanently failed partition is retried after this time, in case an operator has fixed it."""
 
+_SLOW_FAILURE_MAX_MS = 30_000
+"""A retry that fails within this time is assumed never to have worked; see `_unread`."""
+
 OPENED_MAX = 256
 """The maximum number of partitions opened in one turn; the rest follow in later turns."""
 
@@ -112,6 +115,7 @@ class Reader:
         self._changed: dict[Partition, None] = {}
         self._wanted: dict[Partition, None] = {}  # Closed and waiting to be opened.
         self._failed: dict[Partition, None] = {}
+        self._doubted_ms: dict[Partition, int] = {}  # See `_unread`.
         self._released: dict[Partition, None] = {}
         self._backlogs: dict[str, int] = {}
         self._opening: Timer | None = None
@@ -158,10 +162,9 @@ class Reader:
             found.cut_since_ms = self._tables.since_ms
         found.uncommitted = self.uncommitted
         found.released = [partition.key.partition for partition in self._released]
-        if self._failed:
-            failed = next(iter(self._failed))
-            found.unread = len(self._failed)
-            found.problem = f"partition {failed.key.partition}: {failed.problem}"
+        if unread := self._unread():
+            found.unread = len(unread)
+            found.problem = f"partition {unread[0].key.partition}: {unread[0].problem}"
         if self._backlogs:
             found.source_backlog = sum(self._backlogs.values())
         found.refused = self._letters.refused(self.key)
@@ -169,6 +172,20 @@ class Reader:
         if self._reopen is not None:
             found.unread, found.problem = len(self.partitions), self._problem
         return found
+
+    def _unread(self) -> list[Partition]:
+        """Return the partitions that wait for a retry, or whose retry will probably fail too.
+
+        A source may need a long timeout to fail. If the previous retry failed, the current one
+        therefore counts as failing until it makes progress, or has lasted twice as long.
+        """
+        now_ms = self._context.now_ms
+        return [*self._failed] + [
+            one
+            for one, for_ms in self._doubted_ms.items()
+            if one.reading and one.failures and now_ms < one.opened_ms + for_ms
+            if one not in self._failed
+        ]
 
     @property
     def blocked(self) -> bool:
@@ -226,6 +243,7 @@ class Reader:
         if partition.pushed:
             self._send_mark(partition, stops=True)
         self._revoke(partition)
+        self._doubted_ms.pop(partition, None)
         for known in (self._wanted, self._failed, self._released):
             known.pop(partition, None)
         self.watermark.changed[partition] = None
@@ -309,6 +327,7 @@ class Reader:
         partition = self._current(event.stream, event.partition)
         if partition is None or (event.next_offset is None) == partition.stable_offsets:
             return
+        self._doubted_ms.pop(partition, None)
         if event.next_offset is None or event.next_offset >= partition.next_ordinal:
             partition.advance(event.next_offset, event.position, self._context.now_ms)
 
@@ -352,6 +371,9 @@ class Reader:
             kind=event.kind.value,
             reason=event.reason,
         )
+        took_ms = self._context.now_ms - partition.opened_ms
+        is_repeated = partition.failures > 0 and took_ms <= _SLOW_FAILURE_MAX_MS
+        self._doubted_ms[partition] = 2 * took_ms if is_repeated else 0
         partition.fail(event.reason)
         self._look_at(partition)
         tries, wait = partition.failures, _REJECTED_AGAIN_MS
@@ -575,7 +597,7 @@ class Reader:
         self.look_at_all()
 
     def _open_partition(self, stream: int, partition: Partition) -> None:
-        partition.state = PartitionState.READING
+        partition.state, partition.opened_ms = PartitionState.READING, self._context.now_ms
         cuts = partition.cuts
         self.watermark.changed[partition] = None
         self._context.emit(
