@@ -6,6 +6,8 @@ hourly   Count, sum and maximum of the departure delays for each airport and hou
 copy     JSON lines, filtered and projected, into Parquet.
 load     CSV into PostgreSQL.
 join     Flights with the weather of their airport and hour, into Parquet.
+stream   300,000 JSON messages from Kafka into PostgreSQL.
+files    copy, from 100,000 files of ten lines. It includes files-tenth, with 10,000 files.
 idle     The latency of one row through an idle pipeline.
 
 The input and the other tools are cached in `build/jobs/`; delete that directory to upgrade them.
@@ -51,6 +53,7 @@ def parse_arguments() -> tuple[argparse.Namespace, list[Variant]]:
     for kind, given, known in (("job", jobs, FILES), ("variant", wanted, names)):
         if unknown := [name for name in given if name not in known]:
             parser.error(f"unknown {kind} {unknown[0]}; choose from {', '.join(known)}")
+    jobs = [*jobs, "files-tenth"] if "files" in jobs else jobs
     selected = [one for one in VARIANTS if one.job in jobs and one.name in wanted]
     if not selected:
         parser.error("none of these jobs has any of these variants")
@@ -67,7 +70,7 @@ def prepare(selected: list[Variant], inputs: Inputs) -> None:
     """Fill the cache without measuring."""
     for variant in selected:
         try:
-            variant.prepare(inputs)
+            variant.prepare(inputs.of(variant.job))
         except environments.UnavailableError as error:
             print(f"skipped {variant.job}, {variant.name}: {error}")
 
@@ -79,7 +82,7 @@ def print_report(outcomes: Outcomes, selected: list[Variant], inputs: Inputs) ->
     versions = [f"{peer} {environments.version(peer)}" for peer in sorted(peers)]
     versions += [f"{name} {importlib.metadata.version(name)}" for name in ("duckdb", "pyarrow")]
     print(f"\n{inputs.rows:,} flights, {os.cpu_count()} cores, {', '.join(versions)}\n")
-    print(*report.table(outcomes.measured, inputs.rows), "", sep="\n")
+    print(*report.table(outcomes.measured, inputs), "", sep="\n")
     print(*report.verdicts(outcomes.measured), sep="\n")
     for word, reasons in (("skipped", outcomes.skipped), ("FAILED", outcomes.failed)):
         for (job, variant), reason in reasons.items():
@@ -96,9 +99,9 @@ def main() -> int:
         return 0
     for job in FILES:
         if variants := [variant for variant in selected if variant.job == job]:
-            run_job(variants, inputs, options.runs, options.timeout, outcomes)
+            run_job(variants, inputs.of(job), options.runs, options.timeout, outcomes)
     print_report(outcomes, selected, inputs)
-    save(report.result_rows(outcomes.measured, inputs.rows), options.json)
+    save(report.result_rows(outcomes.measured, inputs), options.json)
     hourly = {
         variant: report.median_seconds(runs)
         for (job, variant), runs in outcomes.measured.items()

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import importlib
 import shutil
 import subprocess
 import sys
 from pathlib import Path
+from types import ModuleType
 
-from whole_jobs.inputs import CACHE
+from whole_jobs.inputs import CACHE, ROOT
 
 REQUIREMENTS = {
     "flink": ("apache-flink",),
     "bytewax": ("bytewax", "pyarrow"),
     "dlt": ("dlt[postgres,parquet]", "adbc-driver-postgresql"),
+    "quix": ("quixstreams[postgresql]",),
 }
 JARS = CACHE / "jars"
 
@@ -62,6 +65,19 @@ def version(peer: str) -> str:
     return _run(
         python(peer), "-c", f"import importlib.metadata as m; print(m.version({package!r}))"
     )
+
+
+def server_module(name: str, probe: str = "") -> ModuleType:
+    """Import a module of the test servers. Its function `probe` finds or fetches the server."""
+    if (tests := str(ROOT / "integration-tests")) not in sys.path:
+        sys.path.append(tests)
+    module = importlib.import_module(f"harness.servers.{name}")
+    try:
+        if probe:
+            getattr(module, probe)()
+    except importlib.import_module("harness.servers.programs").ServerUnavailableError as error:
+        raise UnavailableError(str(error)) from error
+    return module
 
 
 def _run(*command: str | Path) -> str:

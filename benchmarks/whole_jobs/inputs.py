@@ -27,6 +27,9 @@ YEARS_MAX = 30
 """Further copies share these years under other airport codes, so no time precedes 1970."""
 STRINGS = {"carrier", "tailnum", "origin", "dest", "time_hour"}
 WEATHER = ("origin", "temp", "wind_speed", "visib", "time_hour")
+ROWS_PER_SMALL_FILE = 10
+ROWS_AT_SCALE_1 = {"stream": 300_000, "files": 1_000_000, "files-tenth": 100_000}
+"""The jobs that read only a prefix of the flights."""
 
 Row = dict[str, Any]
 
@@ -47,17 +50,34 @@ class Inputs:
         """The directory of the files."""
         return CACHE / f"input-{self.rows}"
 
+    def of(self, job: str) -> Inputs:
+        """Return the input of a job at this scale."""
+        whole = COPIES * FLIGHTS_PER_COPY
+        return Inputs(self.scale * (ROWS_AT_SCALE_1.get(job, whole) / whole))
+
     def prepare(self, name: str) -> None:
-        """Generate a file, unless it is cached."""
+        """Generate a file, or the directory `small`, unless it is cached."""
         path = self.directory / name
         if path.exists():
             return
         print(f"generating {path.relative_to(ROOT)}", file=sys.stderr)
         path.parent.mkdir(parents=True, exist_ok=True)
         partial = path.with_name(f".{path.name}.partial")
-        with partial.open("w") as file:
-            file.writelines(self._lines(name))
+        if name == "small":
+            self._split(partial)
+        else:
+            with partial.open("w") as file:
+                file.writelines(self._lines(name))
         partial.replace(path)
+
+    def _split(self, directory: Path) -> None:
+        """Divide the lines of `flights.jsonl` among small files."""
+        self.prepare("flights.jsonl")
+        directory.mkdir(exist_ok=True)
+        with (self.directory / "flights.jsonl").open() as lines:
+            for number in range(math.ceil(self.rows / ROWS_PER_SMALL_FILE)):
+                text = "".join(itertools.islice(lines, ROWS_PER_SMALL_FILE))
+                (directory / f"{number:08}.jsonl").write_text(text)
 
     def _lines(self, name: str) -> Iterable[str]:
         if name == "weather.jsonl":
@@ -70,6 +90,9 @@ class Inputs:
         lines = self._repeated(flights, _json_prefix, '"}\n', FLIGHTS_PER_COPY)
         if name == "flights.jsonl":
             return lines
+        if name == "without-nulls.jsonl":
+            named = (line.replace('"tailnum": null', '"tailnum": "unknown"') for line in lines)
+            return (line.replace(": null", ": 0") for line in named)
         return itertools.islice(lines, HALVES.index(name), None, 2)
 
     def _repeated(

@@ -91,7 +91,12 @@ async def started(
 
 async def apply(admin: RouterAdminClient, program: Program) -> None:
     """Apply the program's pipeline."""
-    response = await admin.apply([Pipeline.of(program.manifest()).canonical()])
+    await apply_manifest(admin, program.manifest())
+
+
+async def apply_manifest(admin: RouterAdminClient, manifest: dict[str, Any]) -> None:
+    """Apply a pipeline."""
+    response = await admin.apply([Pipeline.of(manifest).canonical()])
     if not response.applied:
         raise RuntimeError(f"the pipeline was rejected: {response}")
 
@@ -104,12 +109,19 @@ async def measure(
         usage = Usage({name: process.pid for name, process in cluster.processes.items()})
         began = time.monotonic()
         await apply(admin, program)
-        while (status := await admin.pipeline_status(NAME)).summary.phase != "Completed":
-            for process in cluster.processes.values():
-                if not process.running:
-                    raise RuntimeError(f"{process.name} exited:\n{process.tail()}")
-            if time.monotonic() - began > timeout_s:
-                log = cluster.processes["services"].tail()
-                raise TimeoutError(f"not completed in {timeout_s:g} s:\n{status.summary}\n{log}")
-            await asyncio.sleep(POLL_S)
+        await until_completed(cluster, admin, "services", began, timeout_s)
         return usage.measurement(time.monotonic() - began)
+
+
+async def until_completed(
+    cluster: LocalCluster, admin: RouterAdminClient, logged: str, began: float, timeout_s: float
+) -> None:
+    """Wait until the pipeline is completed. A timeout quotes the log of the process `logged`."""
+    while (status := await admin.pipeline_status(NAME)).summary.phase != "Completed":
+        for process in cluster.processes.values():
+            if not process.running:
+                raise RuntimeError(f"{process.name} exited:\n{process.tail()}")
+        if time.monotonic() - began > timeout_s:
+            log = cluster.processes[logged].tail()
+            raise TimeoutError(f"not completed in {timeout_s:g} s:\n{status.summary}\n{log}")
+        await asyncio.sleep(POLL_S)

@@ -8,6 +8,7 @@ from typing import Any
 
 from consensus.rows import row
 
+from whole_jobs.inputs import Inputs
 from whole_jobs.usage import Measurement
 
 Measured = Mapping[tuple[str, str], Sequence[Measurement]]
@@ -21,13 +22,17 @@ TARGETS = (
     *(("load", "tables", peer, 1) for peer in DLT),
     ("load", "tables", "plain-copy", 3),
     *(("join", "tables", peer, 1) for peer in FLINK),
+    *((job, "connectors", "tables", 1 / 0.8) for job in ("copy", "load")),
+    ("stream", "connectors", "quix", 1),
     ("idle", "tables", "records", 2),
 )
 """A job, a variant, another variant, and the highest acceptable ratio of their times."""
 MEMORY_TARGET_MIB = 1024
+FILES_TIME_MAX, FILES_MEMORY_MAX = 12, 1.25
+"""The highest acceptable ratios for ten times the files: about linear time, and flat memory."""
 
 
-def result_rows(measured: Measured, flights: int) -> list[dict[str, Any]]:
+def result_rows(measured: Measured, inputs: Inputs) -> list[dict[str, Any]]:
     """Return each variant's figures, and a row with the ratio for each target."""
     rows = []
     for (job, variant), runs in measured.items():
@@ -35,10 +40,12 @@ def result_rows(measured: Measured, flights: int) -> list[dict[str, Any]]:
         if job == "idle":
             figures = {("median latency", "ms"): [run.seconds * 1000 for run in runs]}
         else:
-            figures["throughput", "rows/s"] = [flights / run.seconds for run in runs]
+            figures["throughput", "rows/s"] = [inputs.of(job).rows / run.seconds for run in runs]
         if job != "idle" and runs[0].peak_mib:
             figures["CPU time", "s"] = [sum(run.cpu_seconds.values()) for run in runs]
             figures["peak memory", "MiB"] = [sum(run.peak_mib.values()) for run in runs]
+        if runs[0].start_seconds:
+            figures["start of the worker", "s"] = [run.start_seconds for run in runs]
         for (metric, unit), values in figures.items():
             rows.append(row(f"{job}, {variant}", metric, unit, values, bench="jobs"))
     for job, variant, other, _ in _measured_targets(measured):
@@ -50,7 +57,7 @@ def result_rows(measured: Measured, flights: int) -> list[dict[str, Any]]:
     return rows
 
 
-def table(measured: Measured, flights: int) -> Iterator[str]:
+def table(measured: Measured, inputs: Inputs) -> Iterator[str]:
     """Yield the lines of a Markdown table of all variants."""
     yield "| Job | Variant | Median | Range | Rows/s | Peak MiB |"
     yield "|---|---|--:|--:|--:|--:|"
@@ -58,7 +65,7 @@ def table(measured: Measured, flights: int) -> Iterator[str]:
         factor, unit = (1000, "ms") if job == "idle" else (1, "s")
         times = sorted(run.seconds * factor for run in runs)
         median = statistics.median(times)
-        rate = "" if job == "idle" else f"{flights / median:,.0f}"
+        rate = "" if job == "idle" else f"{inputs.of(job).rows / median:,.0f}"
         memory = f"{_peak_mib(runs):,.0f}" if runs[0].peak_mib else ""
         spread = f"{times[0]:.2f} to {times[-1]:.2f}"
         yield f"| {job} | {variant} | {median:.2f} {unit} | {spread} | {rate} | {memory} |"
@@ -72,6 +79,10 @@ def verdicts(measured: Measured) -> Iterator[str]:
             f"{_verdict(ratio <= limit)} {job}: {variant} takes {ratio:.2f} x the time of {other} "
             f"({1 / ratio:.2f} x its speed); target: at most {limit:g} x the time"
         )
+        if measured[job, variant][0].start_seconds:
+            speed = median_seconds(measured[job, other]) / _running_seconds(measured[job, variant])
+            yield f"       without the start of its worker, it has {speed:.2f} x that speed"
+    yield from _files_verdicts(measured)
     if runs := measured.get(("hourly", "tables")):
         peak = _peak_mib(runs)
         yield (
@@ -91,6 +102,27 @@ def _measured_targets(measured: Measured) -> list[tuple[str, str, str, float]]:
         for job, variant, other, limit in TARGETS
         if (job, variant) in measured and (job, other) in measured
     ]
+
+
+def _files_verdicts(measured: Measured) -> Iterator[str]:
+    """Compare ten times the files. The worker's fixed start would flatter the ratio of times."""
+    many, few = (measured.get((job, "connectors")) for job in ("files", "files-tenth"))
+    if not many or not few:
+        return
+    ratio = _running_seconds(many) / _running_seconds(few)
+    yield (
+        f"{_verdict(ratio <= FILES_TIME_MAX)} files: ten times the files take {ratio:.1f} x the "
+        f"time, without the start of the worker; target: at most {FILES_TIME_MAX} x"
+    )
+    ratio = _peak_mib(many) / _peak_mib(few)
+    yield (
+        f"{_verdict(ratio <= FILES_MEMORY_MAX)} files: ten times the files need {ratio:.2f} x the "
+        f"memory; target: at most {FILES_MEMORY_MAX} x"
+    )
+
+
+def _running_seconds(runs: Sequence[Measurement]) -> float:
+    return statistics.median(run.seconds - run.start_seconds for run in runs)
 
 
 def _peak_mib(runs: Sequence[Measurement]) -> float:

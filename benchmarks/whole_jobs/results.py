@@ -26,8 +26,11 @@ QUERIES = {
     "copy": f"FROM {FLIGHTS} WHERE dep_delay IS NOT NULL",
     "join": f"FROM {FLIGHTS} AS f JOIN {WEATHER} AS w USING (origin, time_hour)",
     "load": "FROM read_csv('{input}/flights.csv', types = {{time_hour: 'TIMESTAMP'}})",
+    "stream": """SELECT * REPLACE (time_hour::TIMESTAMP AS time_hour)
+        FROM read_json('{input}/without-nulls.jsonl')""",
 }
-SUFFIXES = {"hourly": "jsonl", "copy": "parquet", "join": "parquet"}
+QUERIES["files"] = QUERIES["files-tenth"] = QUERIES["copy"]
+SUFFIXES = {"hourly": "jsonl"} | dict.fromkeys(("copy", "join", "files", "files-tenth"), "parquet")
 
 
 class WrongResultError(Exception):

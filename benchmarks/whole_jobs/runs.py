@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import shutil
 import statistics
 import sys
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from whole_jobs.environments import UnavailableError
 from whole_jobs.inputs import CACHE, Inputs
 from whole_jobs.results import Expected, WrongResultError
+from whole_jobs.topic import filled_topic
 from whole_jobs.usage import Measurement
 from whole_jobs.variants import FILES, Variant
 from whole_jobs.warehouse import warehouse
@@ -37,6 +39,28 @@ def run_job(
     job = variants[0].job
     for name in FILES[job]:
         inputs.prepare(name)
+    shared = {"JOB_INPUT": str(inputs.directory), "JOB_ROWS": str(inputs.rows)}
+    with contextlib.ExitStack() as servers:
+        try:
+            if job == "stream":
+                messages = inputs.directory / FILES[job][0]
+                shared["JOB_BROKERS"] = servers.enter_context(filled_topic(messages))
+        except UnavailableError as error:
+            outcomes.skipped |= {(job, variant.name): str(error) for variant in variants}
+        else:
+            _alternate(variants, inputs, shared, runs=runs, timeout_s=timeout_s, outcomes=outcomes)
+
+
+def _alternate(
+    variants: Sequence[Variant],
+    inputs: Inputs,
+    shared: Mapping[str, str],
+    *,
+    runs: int,
+    timeout_s: float,
+    outcomes: Outcomes,
+) -> None:
+    job = variants[0].job
     expected = Expected(job, inputs.directory) if FILES[job] else None
     for run in range(1, runs + 1):
         for variant in variants:
@@ -47,7 +71,7 @@ def run_job(
             directory = Path(tempfile.mkdtemp(prefix="run-", dir=CACHE))
             try:
                 variant.prepare(inputs)
-                measured = _run(variant, inputs, expected, directory, timeout_s)
+                measured = _run(variant, shared, expected, directory, timeout_s)
             except UnavailableError as error:
                 outcomes.skipped[key], progress = str(error), "skipped"
             except Exception as error:  # The other variants are still worth measuring.
@@ -63,11 +87,15 @@ def run_job(
 
 
 def _run(
-    variant: Variant, inputs: Inputs, expected: Expected | None, directory: Path, timeout_s: float
+    variant: Variant,
+    shared: Mapping[str, str],
+    expected: Expected | None,
+    directory: Path,
+    timeout_s: float,
 ) -> Measurement:
     output = directory / "output"
     output.mkdir()
-    settings = {"JOB_INPUT": str(inputs.directory), "JOB_OUTPUT": str(output)}
+    settings = {**shared, "JOB_OUTPUT": str(output)}
     if expected is None:
         settings |= {"JOB_FORM": variant.name, "JOB_ROWS": str(IDLE_ROWS)}
         measured = variant.measure(directory, settings, timeout_s)
@@ -75,9 +103,10 @@ def _run(
         if len(latencies) != IDLE_ROWS:
             raise WrongResultError(f"{len(latencies)} rows arrived instead of {IDLE_ROWS}")
         return dataclasses.replace(measured, seconds=statistics.median(latencies[IDLE_WARM_UP:]))
-    if variant.job == "load":
-        with warehouse(inputs.directory / "flights.csv", output) as uri:
-            measured = variant.measure(directory, {**settings, "JOB_DATABASE": uri}, timeout_s)
+    if variant.job in ("load", "stream"):
+        with warehouse(Path(shared["JOB_INPUT"], FILES[variant.job][0]), output) as uri:
+            settings |= {"JOB_DATABASE": uri, "JOB_URL": uri.replace(":unused@", "@")}
+            measured = variant.measure(directory, settings, timeout_s)
     else:
         measured = variant.measure(directory, settings, timeout_s)
     expected.check(output)
@@ -89,4 +118,6 @@ def _describe(measured: Measurement, expected: Expected | None) -> str:
         return f"{measured.seconds * 1000:.2f} ms"
     cpu = ", ".join(f"{name} {seconds:.1f}" for name, seconds in measured.cpu_seconds.items())
     checked = f"{measured.seconds:.2f} s, {expected.rows:,} rows equal DuckDB's"
+    if measured.start_seconds:
+        checked += f", worker started in {measured.start_seconds:.2f} s"
     return f"{checked} (CPU seconds: {cpu})" if cpu else checked

@@ -17,14 +17,16 @@ class Measurement:
     """One run of one variant.
 
     Attributes:
-        seconds: The elapsed time, without start-up.
-        cpu_seconds: The CPU time of each Conveyor program, without start-up.
+        seconds: The elapsed time, without start-up except for `start_seconds`.
+        cpu_seconds: The CPU time of each program during `seconds`.
         peak_mib: The peak resident memory of each Conveyor program.
+        start_seconds: The part of `seconds` until a connector host's worker was listening.
     """
 
     seconds: float
     cpu_seconds: Mapping[str, float] = field(default_factory=dict)
     peak_mib: Mapping[str, float] = field(default_factory=dict)
+    start_seconds: float = 0.0
 
 
 class Usage:

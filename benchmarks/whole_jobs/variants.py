@@ -11,7 +11,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from whole_jobs import environments, pipelines
+from whole_jobs import environments, hosted, pipelines
+from whole_jobs.hosted import Manifest
 from whole_jobs.inputs import HALVES, Inputs
 from whole_jobs.pipelines import Program
 from whole_jobs.usage import Measurement
@@ -21,7 +22,7 @@ HERE = Path(__file__).parent
 
 @dataclass(frozen=True)
 class Script:
-    """A program that runs a job and prints its seconds as the last line.
+    """A program that runs a job and prints a last line with its seconds, and maybe its CPU time.
 
     Attributes:
         file: Its path in this directory.
@@ -40,7 +41,7 @@ class Variant:
 
     job: str
     name: str
-    runs: Program | Script
+    runs: Program | Manifest | Script
     files: tuple[str, ...] = ()
 
     def prepare(self, inputs: Inputs) -> None:
@@ -58,6 +59,8 @@ class Variant:
         """Run the variant once, with its temporary files and logs in `directory`."""
         if isinstance(self.runs, Program):
             return asyncio.run(pipelines.measure(self.runs, directory, settings, timeout_s))
+        if isinstance(self.runs, Manifest):
+            return asyncio.run(hosted.measure(self.runs, directory, settings, timeout_s))
         peer = self.runs.environment
         python = environments.python(peer) if peer else sys.executable
         log = directory / "stderr.log"
@@ -80,7 +83,8 @@ class Variant:
                 raise
         if process.returncode:
             raise RuntimeError(f"{self.runs.file} failed:\n{log.read_text()[-3000:]}")
-        return Measurement(float(printed.splitlines()[-1]))
+        seconds, *cpu = map(float, printed.splitlines()[-1].split())
+        return Measurement(seconds, {self.name: cpu[0]} if cpu else {})
 
 
 FILES = {
@@ -88,6 +92,9 @@ FILES = {
     "copy": ("flights.jsonl",),
     "load": ("flights.csv",),
     "join": ("flights.jsonl", "weather.jsonl"),
+    "stream": ("without-nulls.jsonl",),
+    "files": ("flights.jsonl", "small"),
+    "files-tenth": ("flights.jsonl", "small"),
     "idle": (),
 }
 """The jobs and their input files."""
@@ -111,8 +118,10 @@ VARIANTS = [
     Variant("hourly", "records-1-process", RECORDS),
     *_peers("hourly"),
     Variant("copy", "tables", Program("copy_tables.py", ["flights"], ["flown"], "archive")),
+    Variant("copy", "connectors", Manifest("copy.yaml")),
     *_peers("copy"),
     Variant("load", "tables", Program("load_tables.py", ["flights"], [], "warehouse")),
+    Variant("load", "connectors", Manifest("load.yaml")),
     Variant("load", "dlt-csv", Script("peers/dlt_load.py", ("csv",), "dlt")),
     Variant("load", "dlt-adbc", Script("peers/dlt_load.py", ("adbc",), "dlt")),
     Variant("load", "dlt-import", Script("peers/dlt_load.py", ("import",), "dlt")),
@@ -123,6 +132,10 @@ VARIANTS = [
         Program("join_tables.py", ["flights", "weather"], ["with-weather"], "archive"),
     ),
     *_peers("join"),
+    Variant("stream", "connectors", Manifest("stream.yaml")),
+    Variant("stream", "quix", Script("peers/quix_stream.py", (), "quix")),
+    Variant("files", "connectors", Manifest("files.yaml")),
+    Variant("files-tenth", "connectors", Manifest("files.yaml")),
     Variant("idle", "tables", Program("idle.py", ["ticks"], ["identity"], "stopwatch")),
     Variant("idle", "records", Program("idle.py", ["ticks"], ["identity"], "stopwatch")),
 ]

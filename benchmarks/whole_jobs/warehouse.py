@@ -1,31 +1,25 @@
-"""The PostgreSQL server of the job `load`."""
+"""The PostgreSQL server of the jobs `load` and `stream`."""
 
 from __future__ import annotations
 
 import contextlib
-import importlib
-import sys
+import json
 from collections.abc import Iterator
 from pathlib import Path
 
 import psycopg
 
-from whole_jobs.environments import UnavailableError
-from whole_jobs.inputs import ROOT, STRINGS
+from whole_jobs.environments import server_module
+from whole_jobs.inputs import STRINGS
 
 
 @contextlib.contextmanager
 def warehouse(flights: Path, output: Path) -> Iterator[str]:
     """Yield the URI of a new server with an empty table, and export the table to `output` after."""
-    if (tests := str(ROOT / "integration-tests")) not in sys.path:
-        sys.path.append(tests)
-    servers = importlib.import_module("harness.servers.postgresql")
-    try:
-        servers.postgresql_program()
-    except importlib.import_module("harness.servers.programs").ServerUnavailableError as error:
-        raise UnavailableError(str(error)) from error
+    servers = server_module("postgresql", "postgresql_program")
     with flights.open() as file:
-        names = file.readline().strip().split(",")
+        first = file.readline().strip()
+    names = first.split(",") if flights.suffix == ".csv" else json.loads(first)
     types = {name: "text" if name in STRINGS else "bigint" for name in names}
     types["time_hour"] = "timestamptz"
     columns = ", ".join(f"{name} {kind}" for name, kind in types.items())
