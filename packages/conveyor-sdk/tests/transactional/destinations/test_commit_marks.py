@@ -143,7 +143,7 @@ def test_both_copies_of_a_record_in_one_call_fail(target):
     def picky(word: str, db):
         raise Reject("no")
 
-    with pytest.raises(AssertionError, match=r"failed at \[0, 1\]"):
+    with pytest.raises(AssertionError, match=r"failed: \[\(0, 'no'\), \(1, 'no'\)\]"):
         call(picky, [*redriven(0), *live(0)])
 
 
