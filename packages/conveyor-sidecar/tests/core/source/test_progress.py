@@ -123,7 +123,7 @@ def test_positions_wait_for_earlier_records_and_share_one_entry():
 def test_a_partition_that_only_advances_becomes_idle():
     bench = Bench(watermark=WatermarkPolicy(disorder_ms=0, idle_ms=2_000))
     bench.assign("0")
-    for number in range(30):
+    for number in range(200):  # Longer than the previous owner's watermark is waited for.
         bench.advance(b"%d" % number)
         bench.do(Tick(), after_ms=200)
     assert bench.engine.statistics().watermarks[PIPELINE, "src"].watermark.flow is Flow.IDLE

@@ -12,7 +12,7 @@ from conveyor_sidecar.core.effects import OpenSource
 from conveyor_sidecar.core.events import Event, SourceBatchRead
 from conveyor_sidecar.core.table import InstanceKey
 from conveyor_sidecar.data_plane.push_clients import PushingClient
-from conveyor_sidecar.routing.routing_table import Routes, RoutingTable, StageFacts
+from conveyor_sidecar.routing.routing_table import LocalService, Routes, RoutingTable, StageFacts
 from conveyor_sidecar.routing.services import pushed_sources
 from conveyor_sidecar.routing.services.pushed_sources import PushedBatch, PushedSources
 
@@ -29,7 +29,8 @@ class Bench:
         self.stages = {(name, "src") for name in "pq"}
         facts = StageFacts(ServiceKind.SOURCE, "orders")
         table = RoutingTable()
-        table.swap(Routes(stages=dict.fromkeys(self.stages, facts)))
+        services = {"me/orders": LocalService("me/orders", "", "orders", ServiceKind.SOURCE)}
+        table.swap(Routes(services=services, stages=dict.fromkeys(self.stages, facts)))
         self.sources = PushedSources(table, self.events.append, lambda *_: b"")
 
     def begin(self, pipeline: str, stream: int) -> InstanceKey:
