@@ -272,11 +272,11 @@ def run_compat(session: nox.Session) -> None:
         session.run("pytest", "-q", *APART, "--tb=short", *RELEASED)
 
 
-def run_kubernetes(session: nox.Session) -> None:
+def run_kubernetes(session: nox.Session, *arguments: str) -> None:
     """Test the deployment files. Their tools are large, so only this part installs them."""
     with part(session, "kubernetes"):
         install_group(session, "kubernetes")
-        run_tests(session, "-o", "cache_dir=.pytest_cache/deploy", "deploy/tests", *session.posargs)
+        run_tests(session, "-o", "cache_dir=.pytest_cache/deploy", "deploy/tests", *arguments)
 
 
 def run_docs(session: nox.Session) -> None:
@@ -349,7 +349,7 @@ def tests(session: nox.Session) -> None:
         with part(session, "crash images"):
             run_crash(session)
         # These run in the foreground so that both threads finish at about the same time.
-        run_kubernetes(session)
+        run_kubernetes(session, "-m", "not long")
         run_docs(session)
         install_browser(session)
     with part(session, "integration"):
@@ -568,7 +568,7 @@ def coverage(session: nox.Session) -> None:
 def kubernetes(session: nox.Session) -> None:
     """Test the Helm chart, the plain manifests and their documentation, without a cluster."""
     install_wheels(session)
-    run_kubernetes(session)
+    run_kubernetes(session, *session.posargs)
 
 
 @nox.session
