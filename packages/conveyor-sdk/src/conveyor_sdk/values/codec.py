@@ -16,6 +16,7 @@ import inspect
 import types
 import typing
 from collections.abc import Callable, Sequence
+from itertools import chain
 from typing import Any
 
 from conveyor_sdk.errors import CodecError, text_of
@@ -115,6 +116,8 @@ def decode_all(codec: Codec, payloads: Sequence[bytes]) -> list[object] | None:
             if codec.accepted.issuperset(map(type, values)):
                 return values
             return list(map(codec, payloads))
+        if isinstance(codec, _DictOf):
+            return codec.unconverted(json_text.loads_all(payloads))
     except (ValueError, RecursionError):
         pass
     return None
@@ -132,6 +135,8 @@ def codec_for(hint: object) -> Codec | None:
     base = typing.get_origin(hint) or hint
     if base is dict and typing.get_args(hint) in ((), (str, typing.Any), (str, object)):
         return _JsonOf(dict)
+    if base is dict and typing.get_args(hint) in ((str, int), (str, float), (str, str)):
+        return _DictOf(hint)
     if hint in (list, int, float, bool):
         return _JsonOf(base, _Typed(hint).decode)
     return _Typed(hint).decode if is_supported(hint) else None
@@ -152,6 +157,24 @@ class _JsonOf:
         if self._convert is None:
             raise _other_kind(self._name, value)
         return self._convert(payload)
+
+
+class _DictOf:
+    """The codec for a dictionary of one scalar type, which a batch can be checked for at once."""
+
+    def __init__(self, hint: object) -> None:
+        self._item_types = frozenset(typing.get_args(hint)[1:])
+        self._decode = _Typed(hint).decode
+
+    def __call__(self, payload: bytes) -> object:
+        return self._decode(payload)
+
+    def unconverted(self, values: list[Any]) -> list[object] | None:
+        """Return parsed values if all of them already fit the hint."""
+        if not {dict}.issuperset(map(type, values)):
+            return None
+        items = chain.from_iterable(map(dict.values, values))
+        return values if self._item_types.issuperset(map(type, items)) else None
 
 
 class _Typed:
