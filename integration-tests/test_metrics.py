@@ -21,7 +21,7 @@ metadata: {name: numbers}
 spec: {source: numbers, sink: append}
 """
 SIDECAR_METRICS = re.findall(
-    r"^\| `(conveyor_(?:sidecar|stage|edge|lane)_\w+)` \|.*\| (.+) \|$",
+    r"^\| `(conveyor_(?:sidecar|source|stage|edge|lane)_\w+)` \|.*\| (.+) \|$",
     (ROOT / "docs" / "reference" / "metrics.md").read_text(),
     re.MULTILINE,
 )
