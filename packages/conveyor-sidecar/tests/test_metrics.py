@@ -79,7 +79,9 @@ def test_series_end_with_their_stage_and_edge() -> None:
     gone = {("default/gone", "a"), ("default/gone", "a->b"), ("default/p", "b")}
     collector = EngineCollector(lambda: statistics, dict, lambda: gone)
     labels = {
-        tuple(sample.labels.values()) for metric in collector.collect() for sample in metric.samples
+        tuple(sample.labels.values())[:2]
+        for metric in collector.collect()
+        for sample in metric.samples
     }
     assert labels - {()} == {("default/p", "a"), ("default/p", "a>b")}
 
@@ -88,3 +90,16 @@ def test_without_an_engine_there_are_only_the_shells_numbers() -> None:
     """Before the first registration, there are no metrics about records."""
     collector = EngineCollector(lambda: None, lambda: {"registered": 0})
     assert [metric.name for metric in collector.collect()] == ["conveyor_sidecar_registered"]
+
+
+def test_latency_buckets_are_cumulative_and_exact_at_their_bounds() -> None:
+    counters, latencies = StageCounters(read=1), [*range(30_000), 100_000, 500_000, 10**12]
+    for latency_ms in latencies:
+        counters.latency.add(latency_ms, 2)
+    statistics = EngineStatistics(stages={("p", "in"): counters, ("p", "out"): StageCounters()})
+    metrics = {one.name: one for one in EngineCollector(lambda: statistics, dict).collect()}
+    *buckets, count, total = metrics["conveyor_source_latency_seconds"].samples
+    for bucket in buckets:
+        limit_ms = float(bucket.labels["le"]) * 1000
+        assert bucket.value == 2 * sum(one <= limit_ms for one in latencies)
+    assert (count.value, total.value) == (2 * len(latencies), 2 * sum(latencies) / 1000)

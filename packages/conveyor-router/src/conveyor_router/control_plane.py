@@ -34,6 +34,8 @@ from conveyor_raft.router import (
 from conveyor_registry.core.quotas import Quotas
 from conveyor_registry.liveness import Liveness
 from conveyor_router.gated_log import GatedLog
+from conveyor_router.history.recorder import Recorder
+from conveyor_router.history.store import HistoryStore, Mark
 from conveyor_router.operators.checkpoint_reports import CheckpointReports
 from conveyor_router.sidecars.counters import CountersBook
 from conveyor_router.sidecars.ledger_history import AuditBook
@@ -101,6 +103,8 @@ class ControlPlane:
         self.liveness = Liveness()
         self.counters = CountersBook()
         self.audit = AuditBook()
+        self.history = HistoryStore()
+        self.recorder = Recorder(self.history, options.sidecar_lease_ms)
         self.checkpoints = CheckpointReports()
         self.told_tables: dict[str, tuple[int, int]] = {}
         self.reported_settings: Mapping[str, str] = {}
@@ -131,6 +135,9 @@ class ControlPlane:
         self.counters.restart(self.wall_ms())
         self.audit.restart(self.wall_ms())
         self.checkpoints.clear()
+        self.recorder.restart()
+        elected = Mark(self.wall_ms(), f"Router {self.node.node_id} became the leader")
+        self.history.elections.add([elected])
         self._ready_term = term
 
     def end_leading(self) -> None:

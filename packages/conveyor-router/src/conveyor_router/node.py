@@ -33,10 +33,12 @@ from conveyor_raft.router import RouterStateMachine
 from conveyor_router.assembly import add_identity_service, add_services, add_settings_service
 from conveyor_router.control_plane import ControlPlane, ControlPlaneOptions, RouterNode
 from conveyor_router.duties.checkpointer import Checkpointer
+from conveyor_router.duties.checkpoints.scheduler import CheckpointScheduler
 from conveyor_router.duties.document_saves import DocumentSaves
 from conveyor_router.duties.planner import Planner
 from conveyor_router.duties.reaper import reap
 from conveyor_router.duties.state_backups import StateBackups, backup_attachments
+from conveyor_router.history.keeper import HistoryKeeper
 from conveyor_router.identity.identity_service import IdentityServicer
 from conveyor_router.identity.joining import end_joining
 from conveyor_router.identity.live_tokens import LiveTokens
@@ -211,6 +213,7 @@ class RouterProcess:
         interval_s = min(1.0, self._settings.registry.sidecar_lease_secs / 5)
         duties: list[Duty] = [
             Planner(plane).run,
+            CheckpointScheduler(plane, self._settings).run,
             lambda: committer.run(plane),
             lambda: reap(plane, interval_s),
         ]
@@ -230,6 +233,7 @@ class RouterProcess:
                     group.create_task(plane.feed.run(), name="feed"),
                     group.create_task(leadership.run(), name="leadership"),
                     group.create_task(plane.log.run(), name="levels"),
+                    group.create_task(HistoryKeeper(plane).run(), name="history"),
                     group.create_task(self._tell_readiness(plane), name="readiness"),
                     group.create_task(
                         ensure_reachable_leader(plane.node, self._raft_tls), name="unheard leader"
@@ -281,7 +285,7 @@ READINESS_INTERVAL_S = 0.1
 async def _show(dashboard: Dashboard, plane: ControlPlane) -> None:
     """Serve the dashboard. A failure is logged and does not stop the router."""
     try:
-        await dashboard.run(partial(_newest_events, plane))
+        await dashboard.run(partial(_newest_events, plane), plane.history)
     except (Exception, SystemExit):
         _log.exception("the dashboard has stopped; restart this router to restore it")
 

@@ -180,7 +180,7 @@ async def test_from_other_machines_one_only_looks_where_nobody_proves_who_he_is(
     async with aiohttp.ClientSession(origin) as session:
         assert (await Browser(session).first("pipelines"))["you"]["may"] == []
         headers = {"origin": origin, "x-conveyor-page": "1"}
-        for action in ("pause", "letters", "records"):
+        for action in ("pause", "letters", "records", "logs", "manifest"):
             path = f"/pipelines/default/flights/{action}"
             async with session.post(path, headers=headers) as answer:
                 assert answer.status == 403

@@ -9,12 +9,17 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Sequence
 
 from prometheus_client import CollectorRegistry, generate_latest
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.core import (
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    HistogramMetricFamily,
+    Metric,
+)
 from prometheus_client.exposition import CONTENT_TYPE_LATEST
 from prometheus_client.registry import Collector
 
 from conveyor_grpc.status_pages import StatusPages
-from conveyor_sidecar.core.account.statistics import EngineStatistics
+from conveyor_sidecar.core.account.statistics import EngineStatistics, StageCounters
 from conveyor_sidecar.errors import BindError
 from conveyor_sidecar.worker_pages import merged
 
@@ -52,6 +57,23 @@ _GAUGES = {
     "dead_letters_pending": "Dead letters waiting to be written to disk.",
     "table_revision": "Revision of the current routing table.",
 }
+_LATENCY_BOUNDS_MS = (
+    1,
+    5,
+    10,
+    25,
+    50,
+    100,
+    250,
+    500,
+    1_000,
+    2_500,
+    5_000,
+    10_000,
+    25_000,
+    100_000,
+    500_000,
+)
 
 PROCESS_METRICS = {
     "ready": "1 if the sidecar has a routing table and is not draining.",
@@ -133,6 +155,7 @@ class EngineCollector(Collector):
         }
         yield from _counters("stage", "stage_records", _STAGE_COUNTERS, stages)
         yield from _counters("edge", "edge", _EDGE_COUNTERS, edges)
+        yield _latencies(stages)
         watermarks = GaugeMetricFamily(
             "conveyor_stage_watermark_seconds",
             "Event time up to which all records are acknowledged, as Unix time.",
@@ -172,6 +195,21 @@ def _counters(
         for place, counters in counted.items():
             family.add_metric(place, float(getattr(counters, name)))
         yield family
+
+
+def _latencies(stages: Mapping[tuple[str, str], StageCounters]) -> Metric:
+    family = HistogramMetricFamily(
+        "conveyor_source_latency_seconds",
+        "End-to-end latency: the time from reading a record until it is acknowledged.",
+        labels=("pipeline", "stage"),
+    )
+    for place, counters in stages.items():
+        if counters.read:
+            latency = counters.latency
+            buckets = [(str(bound / 1000), latency.up_to(bound)) for bound in _LATENCY_BOUNDS_MS]
+            buckets.append(("+Inf", sum(latency.records.values())))
+            family.add_metric(place, buckets, latency.sum_ms / 1000)
+    return family
 
 
 def metrics_text(collector: Collector) -> bytes:

@@ -424,6 +424,7 @@ class SidecarHeartbeatRequest(_message.Message):
     EDGES_FIELD_NUMBER: _builtins.int
     TABLE_AGE_MS_FIELD_NUMBER: _builtins.int
     VITALS_FIELD_NUMBER: _builtins.int
+    UPTIME_MS_FIELD_NUMBER: _builtins.int
     sidecar_id: _builtins.str
     boot_id: _builtins.str
     revision_applied: _builtins.int
@@ -432,6 +433,8 @@ class SidecarHeartbeatRequest(_message.Message):
     """From 0 (idle) to 1 (saturated)."""
     table_age_ms: _builtins.int
     """The time since a router last confirmed the current table."""
+    uptime_ms: _builtins.int
+    """The time that the counters cover. 0 before 0.3.0."""
     @_builtins.property
     def stages(self) -> _containers.RepeatedCompositeFieldContainer[Global___StageCounters]: ...
     @_builtins.property
@@ -461,10 +464,11 @@ class SidecarHeartbeatRequest(_message.Message):
         edges: _abc.Iterable[Global___EdgeAccount] | None = ...,
         table_age_ms: _builtins.int = ...,
         vitals: Global___VitalsAnswer | None = ...,
+        uptime_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["vitals", b"vitals"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["boot_id", b"boot_id", "dead_letters", b"dead_letters", "edges", b"edges", "load", b"load", "revision_applied", b"revision_applied", "services", b"services", "sidecar_id", b"sidecar_id", "stages", b"stages", "table_age_ms", b"table_age_ms", "vitals", b"vitals"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["boot_id", b"boot_id", "dead_letters", b"dead_letters", "edges", b"edges", "load", b"load", "revision_applied", b"revision_applied", "services", b"services", "sidecar_id", b"sidecar_id", "stages", b"stages", "table_age_ms", b"table_age_ms", "uptime_ms", b"uptime_ms", "vitals", b"vitals"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -869,6 +873,9 @@ class StageCounters(_message.Message):
     STALLED_MS_FIELD_NUMBER: _builtins.int
     CUT_WAIT_MS_FIELD_NUMBER: _builtins.int
     BACKLOG_FIELD_NUMBER: _builtins.int
+    CALLS_FAILED_FIELD_NUMBER: _builtins.int
+    LATENCY_BOUNDS_MS_FIELD_NUMBER: _builtins.int
+    LATENCY_RECORDS_FIELD_NUMBER: _builtins.int
     pipeline: _builtins.str
     stage: _builtins.str
     records_in: _builtins.int
@@ -917,6 +924,8 @@ class StageCounters(_message.Message):
     """Gauge, for sources: how long the oldest held table has waited for its cut to be committed."""
     backlog: _builtins.int
     """Gauge, for sources: the records that the service has yet to read. Unset if it reports none."""
+    calls_failed: _builtins.int
+    """Calls without a usable response."""
     @_builtins.property
     def released(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """For a source, the draining partitions that have no records left here. For other stages, the
@@ -928,6 +937,14 @@ class StageCounters(_message.Message):
     def watermark(self) -> Global___StageWatermark:
         """The current watermark. Unset if not reported."""
 
+    @_builtins.property
+    def latency_bounds_ms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """For sources, a histogram of the time from reading a record until its acknowledgement: the
+        inclusive upper bounds of the buckets in use, and the number of records in each.
+        """
+
+    @_builtins.property
+    def latency_records(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     def __init__(
         self,
         *,
@@ -960,10 +977,13 @@ class StageCounters(_message.Message):
         stalled_ms: _builtins.int = ...,
         cut_wait_ms: _builtins.int = ...,
         backlog: _builtins.int | None = ...,
+        calls_failed: _builtins.int = ...,
+        latency_bounds_ms: _abc.Iterable[_builtins.int] | None = ...,
+        latency_records: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_backlog", b"_backlog", "backlog", b"backlog", "watermark", b"watermark"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backlog", b"_backlog", "backlog", b"backlog", "bytes_in", b"bytes_in", "bytes_out", b"bytes_out", "calls", b"calls", "calls_open", b"calls_open", "credit_wait_ms", b"credit_wait_ms", "cut_wait_ms", b"cut_wait_ms", "dead_lettered", b"dead_lettered", "deserted", b"deserted", "dropped", b"dropped", "duplicates", b"duplicates", "filtered", b"filtered", "last_error", b"last_error", "letters_refused", b"letters_refused", "oldest_call_ms", b"oldest_call_ms", "oldest_open_ms", b"oldest_open_ms", "open_bytes", b"open_bytes", "open_records", b"open_records", "pipeline", b"pipeline", "put_off", b"put_off", "records_in", b"records_in", "records_out", b"records_out", "released", b"released", "retried", b"retried", "stage", b"stage", "stalled_ms", b"stalled_ms", "uncommitted", b"uncommitted", "unread", b"unread", "watermark", b"watermark"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backlog", b"_backlog", "backlog", b"backlog", "bytes_in", b"bytes_in", "bytes_out", b"bytes_out", "calls", b"calls", "calls_failed", b"calls_failed", "calls_open", b"calls_open", "credit_wait_ms", b"credit_wait_ms", "cut_wait_ms", b"cut_wait_ms", "dead_lettered", b"dead_lettered", "deserted", b"deserted", "dropped", b"dropped", "duplicates", b"duplicates", "filtered", b"filtered", "last_error", b"last_error", "latency_bounds_ms", b"latency_bounds_ms", "latency_records", b"latency_records", "letters_refused", b"letters_refused", "oldest_call_ms", b"oldest_call_ms", "oldest_open_ms", b"oldest_open_ms", "open_bytes", b"open_bytes", "open_records", b"open_records", "pipeline", b"pipeline", "put_off", b"put_off", "records_in", b"records_in", "records_out", b"records_out", "released", b"released", "retried", b"retried", "stage", b"stage", "stalled_ms", b"stalled_ms", "uncommitted", b"uncommitted", "unread", b"unread", "watermark", b"watermark"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__backlog: _TypeAlias = _typing.Literal["backlog"]  # noqa: Y015
     _WhichOneofArgType__backlog: _TypeAlias = _typing.Literal["_backlog", b"_backlog"]  # noqa: Y015

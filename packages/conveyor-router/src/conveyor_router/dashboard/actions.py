@@ -1,4 +1,4 @@
-"""The actions on a pipeline's page: pause, resume, tap records and manage dead letters.
+"""The actions on a pipeline's page: pause, resume, tap records, read logs and manage dead letters.
 
 They share their code with `conveyor pause`, `resume`, `dlq` and `tap`. Long-running actions stream
 their progress. If the browser disconnects, no more records are sent, but those in flight complete.
@@ -29,6 +29,7 @@ from conveyor_operations.dead_letters.sidecars import (
     redrive,
     redrive_request,
 )
+from conveyor_operations.logs import read_logs
 from conveyor_operations.overview.figures import Data, iso_of
 from conveyor_operations.pipelines.pausing import enable
 from conveyor_operations.table_records import table_summary
@@ -59,6 +60,7 @@ class ActionParameters:
             listed are excluded.
         start: The number at which to continue reading, by sidecar. None starts from the beginning.
         filter: A predicate, as on edges.
+        version: The version of the manifest to show. 0 means the newest.
     """
 
     stage: str = ""
@@ -67,6 +69,7 @@ class ActionParameters:
     below: Mapping[str, int] | None = None
     start: Mapping[str, int] | None = None
     filter: str = ""
+    version: int = 0
 
     @classmethod
     def of(cls, said: object) -> ActionParameters:
@@ -119,6 +122,7 @@ _FORMS: Mapping[str, Callable[[object], bool]] = {
     "letters": _are_names,
     "below": _are_numbers,
     "start": _are_numbers,
+    "version": lambda value: type(value) is int,
 }
 
 
@@ -252,6 +256,15 @@ async def watch_records(
             yield {"passed": passed, "records": records, "trouble": list(trouble.values())}
             told, passed = now, 0
             newest.clear()
+
+
+async def recent_logs(
+    delegate: DelegatedClient, pipeline: str, parameters: ActionParameters
+) -> Data:
+    """Return the recent log lines of a stage."""
+    async with delegate.admin() as client:
+        found = await read_logs(client, pipeline, parameters.stage, delegate.sidecar)
+    return {"lines": found.lines, "unavailable": found.unavailable}
 
 
 def _note_trouble(noted: dict[str, str], endpoint: str, error: ControlError) -> None:

@@ -5,6 +5,7 @@
 - `/events/pipelines/NAMESPACE/NAME`: one pipeline, with stages, edges and diagnosis.
 - `/events/cluster`: the routers.
 - `/events/sidecars`: sidecars and services.
+- `/history/NAMESPACE/NAME/PERIOD`: a pipeline's charts for the last `hour` or `day`.
 - `POST /pipelines/NAMESPACE/NAME/ACTION`: one of `viewers.ACTIONS`.
 
 Streams use server-sent events. Each event is a JSON object with the new and changed items by name,
@@ -21,6 +22,8 @@ Security invariants:
 
 from __future__ import annotations
 
+import asyncio
+import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from contextlib import AbstractContextManager, aclosing, nullcontext
 from functools import partial
@@ -60,16 +63,19 @@ from conveyor_router.dashboard.actions import (
     ActionParameters,
     drop_letters,
     read_letters,
+    recent_logs,
     redrive_letters,
     switch,
     watch_records,
 )
 from conveyor_router.dashboard.delegated_client import DelegatedClient
 from conveyor_router.dashboard.exposure import Exposure
+from conveyor_router.dashboard.history_data import charts, history_of, manifest
 from conveyor_router.dashboard.page_data import encoded
 from conveyor_router.dashboard.page_pollers import Page, PagePollers
 from conveyor_router.dashboard.shared_poller import Items
 from conveyor_router.dashboard.viewers import ACTIONS, Viewer
+from conveyor_router.history.store import HistoryStore
 
 STATIC = Path(__file__).parent / "static"
 BODY_MAX = 256 * 1024
@@ -92,7 +98,11 @@ _HEADERS = {
 
 
 def application(
-    pollers: PagePollers, credentials: Credentials | None, router: str, exposure: Exposure
+    pollers: PagePollers,
+    credentials: Credentials | None,
+    router: str,
+    exposure: Exposure,
+    history: HistoryStore,
 ) -> ASGIApp:
     """Return the dashboard's ASGI application.
 
@@ -101,15 +111,18 @@ def application(
         credentials: This router's credentials, or None if authentication is off.
         router: The address of this router's gRPC services.
         exposure: How browsers reach the dashboard.
+        history: This router's copy of the history.
     """
     viewer_of = partial(Viewer.of, credentials=credentials, refusal=exposure.anonymous_refusal)
     events = partial(_events, pollers, viewer_of)
-    act = partial(_act, pollers, viewer_of, exposure, partial(DelegatedClient, router, credentials))
+    delegate_of = partial(DelegatedClient, router, credentials)
+    act = partial(_act, pollers, viewer_of, exposure, delegate_of, history=history)
     routes: list[BaseRoute] = [
         Route("/", _page),
         Route("/events/{kind:str}", events),
         Route("/events/pipelines/{namespace:str}/{name:str}", events),
         Route("/pipelines/{namespace:str}/{name:str}/{action:str}", act, methods=["POST"]),
+        Route("/history/{namespace}/{name}/{period}", partial(_charts, history, viewer_of)),
         Mount("/static", StaticFiles(directory=STATIC)),
     ]
     if prefix := exposure.prefix:  # A proxy may either strip the prefix or forward it.
@@ -139,12 +152,25 @@ async def _events(pollers: PagePollers, viewer_of: ViewerOf, request: Request) -
     return _stream(_changes(pollers, viewer, page))
 
 
+async def _charts(history: HistoryStore, viewer_of: ViewerOf, request: Request) -> Response:
+    """Respond with the data of a pipeline's charts, which needs no leader."""
+    path, now_ms = request.path_params, time.time_ns() // 1_000_000
+    try:
+        viewer_of(request).admitted(Page("pipeline", path["namespace"], path["name"]))
+        data = charts(history, f"{path['namespace']}/{path['name']}", path["period"], now_ms)
+    except ControlError as error:
+        return _refusal(error)
+    return Response(orjson.dumps(data), media_type="application/json")
+
+
 async def _act(
     pollers: PagePollers,
     viewer_of: ViewerOf,
     exposure: Exposure,
     delegate_of: Callable[[Principal | None], DelegatedClient],
     request: Request,
+    *,
+    history: HistoryStore,
 ) -> Response:
     """Run an action on a pipeline on behalf of the viewer."""
     path = request.path_params
@@ -165,22 +191,26 @@ async def _act(
         match action:
             case "pause" | "resume":
                 with noted(f"Pipeline {pipeline}"):
-                    return JSONResponse(
-                        await switch(delegate, pipeline, enabled=action == "resume")
-                    )
+                    data = await switch(delegate, pipeline, enabled=action == "resume")
+            case "manifest":
+                versions = history_of(history, pipeline).versions
+                data = await asyncio.to_thread(manifest, versions, parameters.version)
+            case "logs":
+                data = await recent_logs(delegate, pipeline, parameters)
             case "letters":
-                return JSONResponse(await read_letters(delegate, pipeline, parameters))
+                data = await read_letters(delegate, pipeline, parameters)
             case "drop":
                 with noted(f"dead letters of {pipeline}"):
-                    return JSONResponse(await drop_letters(delegate, pipeline, parameters))
+                    data = await drop_letters(delegate, pipeline, parameters)
             case "redrive":
                 going_on = redrive_letters(delegate, pipeline, parameters)
                 return _stream(
                     _told(pollers, viewer, going_on, noted(f"dead letters of {pipeline}"))
                 )
-        return _stream(
-            _told(pollers, viewer, watch_records(delegate, pipeline, parameters), nullcontext())
-        )
+            case _:
+                records = watch_records(delegate, pipeline, parameters)
+                return _stream(_told(pollers, viewer, records, nullcontext()))
+        return JSONResponse(data)
     except ControlError as error:
         return _refusal(error)
 

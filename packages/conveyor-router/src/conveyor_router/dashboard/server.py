@@ -18,6 +18,7 @@ from conveyor_grpc.identity.credentials import Credentials
 from conveyor_router.dashboard.application import application
 from conveyor_router.dashboard.exposure import Exposure
 from conveyor_router.dashboard.page_pollers import NewestEvents, PagePollers
+from conveyor_router.history.store import HistoryStore
 from conveyor_sdk.carrier import wildcard_socket
 
 CONNECTIONS_MAX = 256
@@ -62,8 +63,9 @@ class Dashboard:
         port: int = self._socket.getsockname()[1]
         return port
 
-    async def run(self, events: NewestEvents) -> None:
-        """Serve until cancelled. `events` supplies the recent changes."""
+    async def run(self, events: NewestEvents, history: HistoryStore | None = None) -> None:
+        """Serve until cancelled. `events` supplies the recent changes, `history` the charts."""
+        history = history or HistoryStore()
         known = self._credentials
         security = None if known is None else CallSecurity.to_routers(known)
         async with LeaderChannel([self._router], security=security) as channel:
@@ -71,7 +73,7 @@ class Dashboard:
             pollers = PagePollers(client, [self._router], events)
             server = _Server(
                 uvicorn.Config(
-                    application(pollers, self._credentials, self._router, self._exposure),
+                    application(pollers, self._credentials, self._router, self._exposure, history),
                     lifespan="off",
                     ws="none",
                     http="h11",

@@ -32,6 +32,8 @@ ACTIONS: Mapping[str, tuple[str, ...]] = {
     "drop": (f"{_LETTERS}/Drop",),
     "redrive": (f"{_LETTERS}/Redrive",),
     "records": ("/conveyor.control.v1.Taps/Tap",),
+    "logs": ("/conveyor.control.v1.StageLogs/ReadLogs",),
+    "manifest": (f"{_ADMIN}/Get",),
 }
 """The actions on a pipeline's page, and the RPCs that each requires permission for."""
 

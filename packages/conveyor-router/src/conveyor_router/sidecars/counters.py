@@ -60,6 +60,7 @@ _SUMMED = (
     "bytes_out",
     "credit_wait_ms",
     "calls",
+    "calls_failed",
 )
 _MOMENTARY = (
     "open_records",

@@ -157,6 +157,7 @@ class SidecarServicer(TableWatchServicer):
         now_ms = plane.now_ms()
         plane.liveness.beat_sidecar(record.sidecar_id, now_ms)
         report = plane.counters.take(request, now_ms, plane.wall_ms())
+        plane.recorder.take(request, state, plane.wall_ms())
         if question := report.vitals.take(request, now_ms):
             response.vitals_question = question
         for imbalance in plane.audit.take(request, plane.wall_ms(), record.registered_ms):
@@ -195,6 +196,7 @@ class SidecarServicer(TableWatchServicer):
         if record is not None and record.boot_id == request.boot_id:
             self._plane.audit.leave(request.sidecar_id, self._plane.wall_ms())
             self._plane.counters.leave(request.sidecar_id)
+            self._plane.recorder.leave(request.sidecar_id, request.boot_id)
         await self._plane.propose(
             RouterCommand.DeregisterSidecar(sidecar_id=request.sidecar_id, boot_id=request.boot_id)
         )

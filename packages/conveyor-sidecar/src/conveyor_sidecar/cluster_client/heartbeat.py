@@ -165,4 +165,7 @@ def _stage(pipeline: str, stage: str, counters: StageCounters) -> wire.StageCoun
         retried=counters.retried,
         duplicates=counters.duplicates,
         credit_wait_ms=counters.credit_wait_ms,
+        calls_failed=counters.calls_failed,
+        latency_bounds_ms=list(counters.latency.records),
+        latency_records=list(counters.latency.records.values()),
     )

@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import logging
 import random
+import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 
@@ -75,6 +76,7 @@ class ClusterSession:
         self._endpoint = endpoint
         self._processes = processes
         self._heartbeat = heartbeat
+        self._started_s = time.monotonic()
         self._on_registered = on_registered
         self._on_table = on_table
         self._on_revoked = on_revoked
@@ -157,7 +159,7 @@ class ClusterSession:
         try:
             async with asyncio.timeout(timeout_s), self._registering:
                 with contextlib.suppress(ControlError):
-                    await self._client.heartbeat(self._heartbeat(self.assignments.revision_applied))
+                    await self._client.heartbeat(self._next_heartbeat())
                 await self._client.deregister_sidecar(identity.sidecar_id, identity.boot_id)
         except (ControlError, TimeoutError) as error:
             logger.warning("cannot deregister, so the lease will expire instead: %s", error)
@@ -236,7 +238,7 @@ class ClusterSession:
             pause_s = self._heartbeat_interval_s * random.uniform(*_HEARTBEAT_SPREAD)
             began_s = loop.time()
             try:
-                request = self._heartbeat(self.assignments.revision_applied)
+                request = self._next_heartbeat()
                 self._vitals.add_to(request)
                 self._drains.on_heartbeat(request)
                 response = await self._client.heartbeat(request)
@@ -258,6 +260,11 @@ class ClusterSession:
                 # soon.
                 pause_s = max(pause_s - (now_s - began_s), pause_s * _PAUSE_MIN)
             await self._pause(pause_s)
+
+    def _next_heartbeat(self) -> wire.SidecarHeartbeatRequest:
+        request = self._heartbeat(self.assignments.revision_applied)
+        request.uptime_ms = max(1, round((time.monotonic() - self._started_s) * 1000))
+        return request
 
     async def _pause(self, seconds: float) -> None:
         """Wait until the next heartbeat is due or an early one is requested."""

@@ -198,3 +198,16 @@ def test_a_seek_reopens_the_stream_so_that_the_source_learns_of_it():
     assert not bench.got(CloseSource)
     bench.assign("0", "1", seeks=1)
     assert bench.one(CloseSource).stream == bench.stream
+
+
+def test_latency_is_measured_until_each_batchs_own_acknowledgement():
+    bench = Bench()
+    latency = bench.engine.statistics().stages[PIPELINE, "src"].latency
+    bench.read("a", position=b"a")
+    bench.read("b", "c", position=b"c")
+    bench.advance(b"idle")
+    bench.do(Tick(), after_ms=30)
+    bench.acknowledge(1)
+    bench.do(Tick(), after_ms=470)
+    bench.acknowledge(2)
+    assert (latency.records, latency.sum_ms) == ({32: 1, 500: 2}, 1_030)

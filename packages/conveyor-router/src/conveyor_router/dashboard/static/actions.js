@@ -6,8 +6,10 @@
 import { forgetPass, passHeader } from "./pass.js";
 import { events } from "./stream.js";
 
+const encoded = (pipeline) => pipeline.split("/").map(encodeURIComponent).join("/");
+
 async function send(pipeline, action, body, signal) {
-  const answer = await fetch(`pipelines/${pipeline.split("/").map(encodeURIComponent).join("/")}/${action}`, {
+  const answer = await fetch(`pipelines/${encoded(pipeline)}/${action}`, {
     method: "POST",
     headers: {
       "content-type": "application/json",
@@ -19,10 +21,19 @@ async function send(pipeline, action, body, signal) {
   }).catch((error) => {
     throw signal?.aborted ? error : new Error("The router did not respond. Check whether the action took effect.");
   });
+  return checked(answer, " Check whether the action took effect.");
+}
+
+async function checked(answer, advice = "") {
   if (answer.ok) return answer;
   if (answer.status === 401) forgetPass();
   const said = await answer.json().catch(() => ({}));
-  throw new Error(said.error ?? `HTTP ${answer.status} from the router or a proxy. Check whether the action took effect.`);
+  throw new Error(said.error ?? `HTTP ${answer.status} from the router or a proxy.${advice}`);
+}
+
+export async function historyOf(pipeline, period) {
+  const options = { headers: passHeader(), signal: AbortSignal.timeout(20_000) };
+  return (await checked(await fetch(`history/${encoded(pipeline)}/${period}`, options))).json();
 }
 
 export async function ask(pipeline, action, body = {}) {

@@ -1,22 +1,36 @@
-// The pipeline page: diagnosis, graph, and the instances, dead letters and records of a stage.
+// The pipeline page: diagnosis, graph, history and manifest, and the details of a stage.
 
 import { html, useEffect, useState } from "./vendor/preact.js";
 import { ask } from "./actions.js";
 import { Graph, endsOf, isBroken } from "./graph.js";
+import { History } from "./history.js";
 import { Letters } from "./letters.js";
+import { Logs } from "./logs.js";
+import { Manifest } from "./manifest.js";
 import { Empty, State, Table, Title } from "./components.js";
 import { pathOf } from "./pipelines.js";
 import { Question } from "./confirmation.js";
 import { Records } from "./records.js";
 import { ago, count, duration, lowerBound, rate, span } from "./format.js";
 
-export function Pipeline({ seen, id, stage, view }) {
+// Takes the place of the stage in the path of a tab that is about the whole pipeline.
+const WHOLE = "-";
+const PAGES = [
+  { path: "", name: "Overview" },
+  { path: "history", name: "History" },
+  { path: "manifest", name: "Manifest", right: "manifest" },
+];
+
+export function Pipeline({ seen, id, stage: selected, view }) {
+  const stage = selected === WHOLE ? undefined : selected;
   const { pipeline, why, missing } = seen.items;
   const may = seen.items.you?.may ?? [];
+  const pages = PAGES.filter((one) => !one.right || may.includes(one.right));
+  const page = pages.find((one) => selected === WHOLE && one.path === view) ?? PAGES[0];
   const [namespace, name] = id.split("/");
   const path = (one) => (one ? `${pathOf(id)}/${encodeURIComponent(one)}` : pathOf(id));
   useEffect(() => {
-    const onKey = (event) => event.key === "Escape" && stage && !event.target.closest("dialog, input") && location.replace(path(""));
+    const onKey = (event) => event.key === "Escape" && stage && !event.target.closest("dialog, input, textarea") && location.replace(path(""));
     document.addEventListener("keydown", onKey);
     return () => document.removeEventListener("keydown", onKey);
   }, [id, stage]);
@@ -30,12 +44,21 @@ export function Pipeline({ seen, id, stage, view }) {
     </header>
     ${missing && html`<${Empty}>${missing.sentence}<//>`}
     ${why && html`<${Why} why=${why} state=${pipeline?.state} />`}
+    ${!missing && html`<${Tabs} label="Pipeline views" views=${pages} here=${page} pathOf=${(one) => (one ? `${path(WHOLE)}/${one}` : path(""))} />`}
+    ${!missing && page.path === "history" && html`<${History} id=${id} />`}
+    ${!missing && page.path === "manifest" && html`<${Manifest} id=${id} />`}
     ${pipeline &&
+    !page.path &&
     html`<${Graph} pipeline=${pipeline} why=${why} selected=${stage} pathOf=${path} />
       ${stage
         ? html`<${Stage} seen=${seen} pipeline=${pipeline} id=${id} name=${stage} view=${view} may=${may} path=${path} />`
         : html`<${Overview} pipeline=${pipeline} path=${path} />`}`}`;
 }
+
+const Tabs = ({ label, views, here, pathOf }) =>
+  html`<nav class="views" aria-label=${label}>
+    ${views.map((one) => html`<a key=${one.path} href=${pathOf(one.path)} aria-current=${one === here ? "page" : null}>${one.name}</a>`)}
+  </nav>`;
 
 // The pause and resume button. It stays disabled until the event stream confirms the change.
 function Switch({ id, enabled }) {
@@ -148,6 +171,7 @@ const VIEWS = [
   { path: "", name: "Instances" },
   { path: "letters", name: "Dead letters", right: "letters" },
   { path: "records", name: "Records", right: "records" },
+  { path: "logs", name: "Logs", right: "logs" },
 ];
 
 function Stage({ seen, pipeline, id, name, view = "", may, path }) {
@@ -178,20 +202,11 @@ function Stage({ seen, pipeline, id, name, view = "", may, path }) {
     <dl class="facts">${facts.map(([key, value]) => html`<div key=${key}><dt>${key}</dt><dd>${value}</dd></div>`)}</dl>
     ${stage.last_error && html`<p class="error">Last error: ${stage.last_error}</p>`}
     ${views.length > 1 &&
-    html`<nav class="views" aria-label="Stage views">
-      ${views.map(
-        (one) => html`<a
-          key=${one.path}
-          href=${one.path ? `${path(name)}/${one.path}` : path(name)}
-          aria-current=${one === here ? "page" : null}
-        >${one.name}</a>`,
-      )}
-    </nav>`}
-    ${here.path === "letters"
-      ? html`<${Letters} key=${name} id=${id} stage=${stage} may=${may} />`
-      : here.path === "records"
-        ? html`<${Records} key=${name} id=${id} stage=${name} />`
-        : html`<${Instances} stage=${stage} instances=${seen.items[`instances ${name}`]?.instances} />`}
+    html`<${Tabs} label="Stage views" views=${views} here=${here} pathOf=${(one) => (one ? `${path(name)}/${one}` : path(name))} />`}
+    ${here.path === "letters" && html`<${Letters} key=${name} id=${id} stage=${stage} may=${may} />`}
+    ${here.path === "records" && html`<${Records} key=${name} id=${id} stage=${name} />`}
+    ${here.path === "logs" && html`<${Logs} key=${name} id=${id} stage=${name} />`}
+    ${!here.path && html`<${Instances} stage=${stage} instances=${seen.items[`instances ${name}`]?.instances} />`}
   </section>`;
 }
 

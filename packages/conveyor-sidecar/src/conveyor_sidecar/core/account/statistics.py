@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
+from conveyor_sidecar.core.account.latency import LatencyHistogram
 from conveyor_sidecar.core.account.ledger import EdgeAccount
 from conveyor_sidecar.core.event_time.watermark import Watermark
 
@@ -36,6 +37,7 @@ class StageCounters:
         calls_failed: The number of calls without a usable response.
         calls_late: The number of those calls that timed out.
         credit_wait_ms: The time for which records were ready but no consumer had granted credit.
+        latency: For a source, the times from reading records until their acknowledgement.
     """
 
     read: int = 0
@@ -57,6 +59,7 @@ class StageCounters:
     calls_failed: int = 0
     calls_late: int = 0
     credit_wait_ms: int = 0
+    latency: LatencyHistogram = field(default_factory=LatencyHistogram)
 
     @property
     def settled(self) -> int:

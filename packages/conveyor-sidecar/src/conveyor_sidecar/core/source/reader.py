@@ -492,6 +492,8 @@ class Reader:
         if partition.dropped:
             return
         self._context.budget.records -= passed
+        latency_ms = self._context.now_ms - reading.since_ms
+        self._counters.latency.add(latency_ms, reading.records + reading.more_rows)
         if reading.push:
             self._context.end_push(reading.push, _dead_places(reading), reading.outcome_unknown)
         if self._credit is not None:

@@ -1,0 +1,1 @@
+"""The last day of each pipeline: figures, manifest versions and failovers."""
