@@ -30,6 +30,9 @@ routers:
   env: {}
   # Variables from Secrets and ConfigMaps, such as [{secretRef: {name: s3-credentials}}].
   envFrom: []
+  # The buckets in which manifests may schedule checkpoints, such as [s3://backups/prod]. The first
+  # is the default.
+  checkpointLocations: []
   # Use "[::]" in IPv6-only clusters. It also applies to the controller.
   listenHost: 0.0.0.0
   storage:
@@ -43,7 +46,7 @@ routers:
   # Additional pod spec fields: nodeSelector, tolerations, priorityClassName, imagePullSecrets...
   pod: {}
   serviceAccount:
-    # For example, a cloud IAM role for backups.
+    # For example, a cloud IAM role for backups and checkpoints.
     annotations: {}
 
 # The controller for Pipeline resources (`kubectl get pipelines`).

@@ -96,6 +96,9 @@ spec:
             # Where `conveyor login` stores its certificate in this pod.
             - {name: CONVEYOR_IDENTITY, value: /data/login}
             {{- end }}
+            {{- with .Values.routers.checkpointLocations }}
+            - {name: CONVEYOR_CHECKPOINTS__LOCATIONS, value: {{ join "," . | quote }}}
+            {{- end }}
             {{- range $variable, $value := .Values.routers.env }}
             - {name: {{ quote $variable }}, value: {{ include "conveyor.string" $value | quote }}}
             {{- end }}

@@ -79,6 +79,7 @@ DOCUMENTS: dict[str, dict[str, Any]] = {
         "edges": EDGES,
         "deadLetters": {"keep": "7d", "bytes": "1GiB"},
         "maxOutage": "2h",
+        "checkpoints": {"every": "1h", "keep": 24, "to": "s3://backups/prod"},
     },
     "Source": {
         "match": {"port": 50053, "grpcService": "acme.Orders", "labels": {"a": "b"}},

@@ -26,6 +26,7 @@ from pydantic_core import CoreSchema, PydanticCustomError
 from conveyor_config.binds import check_bind, is_loopback, is_wildcard
 from conveyor_config.public_url import PublicUrl
 from conveyor_config.values import (
+    CheckpointLocationList,
     Endpoints,
     Identifier,
     ListenAddress,
@@ -220,6 +221,20 @@ class BackupSection(Section):
     """File that contains the passphrase. Takes precedence over `passphrase`."""
 
 
+class CheckpointsSection(Section):
+    """The checkpoints that the leader takes of pipelines whose manifest has `checkpoints`."""
+
+    locations: CheckpointLocationList = ()
+    """Bucket URLs and directories that manifests may use, with the default first; `{namespace}`
+    stands for the pipeline's namespace. If empty, an unsecured router on loopback allows any
+    location, and other routers allow none.
+    """
+    base_dir: SettingPath = Path()
+    """Directory against which relative checkpoint locations are resolved."""
+    concurrency: Annotated[Count, Field(ge=1, le=32)] = 2
+    """Maximum number of checkpoints in progress. Each runs in its own process."""
+
+
 class SecuritySection(Section):
     """TLS certificates. These settings are optional: a cluster can issue its own."""
 
@@ -363,6 +378,8 @@ class RouterSettings(ProcessSettings):
     """The web dashboard for pipelines, routers and sidecars."""
     backup: BackupSection = BackupSection()
     """Automatic backups of the cluster state."""
+    checkpoints: CheckpointsSection = CheckpointsSection()
+    """Scheduled checkpoints of pipelines."""
 
     @model_validator(mode="after")
     def _check_advertised(self) -> Self:

@@ -5,6 +5,7 @@ from typing import Annotated, Any
 from pydantic import AfterValidator, BeforeValidator, Field
 
 from conveyor_registry.model import Endpoint, split_endpoint
+from conveyor_registry.model.checkpoint_location import CheckpointLocation
 from conveyor_registry.model.units import Count, Ratio
 
 PEERS_MAX = 64
@@ -48,6 +49,12 @@ ServiceAccounts = Annotated[
     BeforeValidator(_split_commas, json_schema_input_type=str | list[str]),
 ]
 """Kubernetes service accounts (`NAMESPACE/NAME`), as a list or a comma-separated string."""
+
+CheckpointLocationList = Annotated[
+    tuple[CheckpointLocation, ...],
+    BeforeValidator(_split_commas, json_schema_input_type=str | list[str]),
+]
+"""Bucket URLs and directories, as a list or a comma-separated string."""
 
 Seconds = Annotated[Ratio, Field(ge=0.1, le=3_600)]
 Port = Annotated[Count, Field(ge=1, le=65_535)]

@@ -20,6 +20,7 @@ from conveyor_grpc.errors import ListenError
 from conveyor_grpc.interceptors import CallStatistics
 from conveyor_grpc.standard_error import dropped_lines
 from conveyor_grpc.status_pages import StatusPages
+from conveyor_operations.overview.checkpoints import is_overdue
 from conveyor_raft.observability.metrics import description_of, is_level
 from conveyor_router.control_plane import ControlPlane
 
@@ -36,6 +37,7 @@ class RouterCollector(Collector):
         yield from self._gauges()
         yield from self._counters()
         yield from self._state_metrics()
+        yield from self._checkpoint_metrics()
         yield from self._call_metrics()
 
     def _gauges(self) -> Iterator[Metric]:
@@ -118,6 +120,23 @@ class RouterCollector(Collector):
             for value, count in sorted(counts.items()):
                 gauge.add_metric([value], count)
             yield gauge
+
+    def _checkpoint_metrics(self) -> Iterator[Metric]:
+        age, failing, overdue = (
+            GaugeMetricFamily(f"conveyor_router_checkpoint_{name}", text, labels=["pipeline"])
+            for name, text in (
+                ("age_seconds", "Time since the last scheduled checkpoint was stored"),
+                ("failing", "Whether the last attempt at a scheduled checkpoint failed"),
+                ("overdue", "Whether an active pipeline has missed two scheduled checkpoints"),
+            )
+        )
+        for pipeline, status in sorted(self._plane.checkpoints.scheduled.items()):
+            report = status()
+            if report.HasField("stored_ago_ms"):
+                age.add_metric([pipeline], report.stored_ago_ms / 1_000)
+            failing.add_metric([pipeline], bool(report.failure))
+            overdue.add_metric([pipeline], is_overdue(report))
+        yield from (age, failing, overdue)
 
     def _call_metrics(self) -> Iterator[Metric]:
         calls = CounterMetricFamily(

@@ -8,7 +8,12 @@ from conveyor_config import RouterSettings
 from conveyor_grpc.vitals import setting_texts
 
 _WHOLE_SECTIONS = ("cluster", "buffer", "grpc", "registry", "backup")
-_KEYS = ("insecure", "security.kubernetes", "security.kubernetes_operators")
+_KEYS = (
+    "insecure",
+    "security.kubernetes",
+    "security.kubernetes_operators",
+    "checkpoints.locations",
+)
 _CREDENTIALS = re.compile(r"(?<=//)[^/?]*@|\?.*", re.DOTALL)
 """The parts of a URL that may contain a password."""
 

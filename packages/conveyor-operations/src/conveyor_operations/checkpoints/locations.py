@@ -206,9 +206,11 @@ async def _numbered(name: str, archive: Archive, number: str, directory: Path) -
 
 def _in_directory(directory: Path) -> Iterator[StoredCheckpoint]:
     for path in directory.rglob(f"*{SUFFIX}"):
-        size = path.stat().st_size
         try:
+            size = path.stat().st_size
             yield _kept(f"{path}", _opened(path, path.parent))
+        except FileNotFoundError:  # It was pruned during the listing.
+            continue
         except CheckpointError:
             yield StoredCheckpoint(f"{path}", "", 0, size, size)
 

@@ -13,7 +13,7 @@ import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from itertools import count
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import uuid4
 
 from conveyor_grpc.clients import RouterAdminClient
@@ -55,6 +55,31 @@ def _is_paused_for(document: Mapping[str, Any], holder: str) -> bool:
     return paused and holder_of(document["metadata"].get("labels", {})) == holder
 
 
+class ScheduledPause(NamedTuple):
+    """The pause of a scheduled checkpoint, which yields to every other operation.
+
+    It starts only if the pipeline is running with this incarnation and version. A paused pipeline
+    could be partly restored.
+    """
+
+    holder: str
+    incarnation: int
+    version: int
+
+    def check(self, status: admin_pb2.PipelineStatusResponse, drain_timeout_s: float) -> None:
+        """Raise `UnavailableError` if the pipeline has changed, or is unlikely to drain."""
+        summary = status.summary
+        found = (summary.enabled, summary.phase, summary.incarnation, status.version)
+        if found != (True, "Running", self.incarnation, self.version):
+            raise UnavailableError("the pipeline was changed or stopped during the checkpoint")
+        for stage in reversed(status.stages):
+            if stage.total.oldest_open_ms > drain_timeout_s * 1_000:
+                raise UnavailableError(
+                    f"records have been in flight at stage {stage.stage} for more than"
+                    f" {drain_timeout_s:g} s, so the pipeline would not drain in time"
+                )
+
+
 class PipelinePause:
     """A pause of one pipeline.
 
@@ -68,16 +93,26 @@ class PipelinePause:
         client: RouterAdminClient,
         ref: PipelineRef,
         status: admin_pb2.PipelineStatusResponse,
+        holder: str = "",
     ) -> None:
         self.status = status
         self.resumes = status.summary.enabled
         self._client = client
         self._ref = ref
-        self._holder = f"checkpoint {uuid4().hex[:12]}" if self.resumes else ""
+        self._holder = (holder or f"checkpoint {uuid4().hex[:12]}") if self.resumes else ""
 
     async def pause(self) -> None:
-        """Pause the pipeline for one minute."""
-        await self._switch(enabled=False, pause=label_text(PAUSE_S, self._holder))
+        """Pause the pipeline for one minute.
+
+        Raises:
+            OtherPauseError: Another client has changed or paused it since `status`.
+        """
+        try:
+            await self._switch(enabled=False, pause=label_text(PAUSE_S, self._holder))
+        except OtherPauseError:
+            # A request whose response was lost may have started this very pause.
+            if not _is_paused_for(await document_now(self._client, self._ref), self._holder):
+                raise
 
     async def renew(self) -> None:
         """Renew the pause until cancelled, unless another client has resumed the pipeline."""
@@ -155,24 +190,20 @@ class PipelinePause:
     async def _switch(self, *, enabled: bool, pause: str = "", is_held: bool = False) -> None:
         """Pause or resume the pipeline, retrying on conflicts with concurrent applies."""
         name = self._ref.name
-        for _ in range(SWITCH_TRIES):
-            try:
-                await self._enable(enabled=enabled, pause=pause, is_held=is_held)
-            except ConflictError:
-                continue
-            except ControlError as error:
-                if not enabled:
-                    raise
-                raise IndeterminateError(
-                    f"pipeline {name} stays paused: {error.message}",
-                    f"run `conveyor resume {name}`",
-                ) from error
-            return
-        raise IndeterminateError(
-            f"cannot {'resume' if enabled else 'pause'} pipeline {name}: another client changed "
-            "it during every attempt",
-            f"run `conveyor status {name}` to check whether it is paused",
-        )
+        try:
+            await self._enable(enabled=enabled, pause=pause, is_held=is_held)
+        except ConflictError as error:
+            raise IndeterminateError(
+                f"cannot {'resume' if enabled else 'pause'} pipeline {name}: another client "
+                "changed it during every attempt",
+                f"run `conveyor status {name}` to check whether it is paused",
+            ) from error
+        except ControlError as error:
+            if not enabled:
+                raise
+            raise IndeterminateError(
+                f"pipeline {name} stays paused: {error.message}", f"run `conveyor resume {name}`"
+            ) from error
 
     async def _enable(self, *, enabled: bool, pause: str, is_held: bool) -> None:
         await enable(
@@ -182,12 +213,18 @@ class PipelinePause:
             enabled=enabled,
             pause=pause,
             holder=self._holder if is_held else None,
+            version=None if is_held else self.status.version,
         )
 
 
 @asynccontextmanager
 async def pausing(
-    client: RouterAdminClient, ref: PipelineRef, drain_timeout_s: float, *, drained: bool
+    client: RouterAdminClient,
+    ref: PipelineRef,
+    drain_timeout_s: float,
+    *,
+    drained: bool,
+    scheduled: ScheduledPause | None = None,
 ) -> AsyncIterator[PipelinePause]:
     """Keep a pipeline paused inside the context. An already paused pipeline stays paused.
 
@@ -196,17 +233,14 @@ async def pausing(
         ref: The pipeline.
         drain_timeout_s: How long the pipeline may take to stop.
         drained: Require that every record read was acknowledged.
+        scheduled: The conditions of a scheduled checkpoint.
 
     Raises:
         OperationError: The pipeline did not stop in time, or stopped without draining.
     """
-    pause = PipelinePause(client, ref, await _wait_for_other_pause(client, ref, drain_timeout_s))
-    if drained and pause.resumes:
-        _check_sources(pause.status)
+    pause = await _start_pause(client, ref, drain_timeout_s, drained, scheduled)
     renewing = asyncio.create_task(pause.renew()) if pause.resumes else None
     try:
-        if pause.resumes:
-            await pause.pause()
         await _wait_until_stopped(client, ref, pause, drain_timeout_s)
         if drained and NOT_DRAINED in pause.status.summary.reason:
             raise UnavailableError(
@@ -221,6 +255,34 @@ async def pausing(
             await asyncio.wait([renewing])
         if pause.resumes:
             await pause.resume()
+
+
+async def _start_pause(
+    client: RouterAdminClient,
+    ref: PipelineRef,
+    drain_timeout_s: float,
+    drained: bool,
+    scheduled: ScheduledPause | None,
+) -> PipelinePause:
+    """Pause a pipeline, without taking over a pause that another client has just started."""
+    for _ in range(SWITCH_TRIES):
+        status = await _wait_for_other_pause(client, ref, drain_timeout_s)
+        if scheduled:
+            scheduled.check(status, drain_timeout_s)
+        pause = PipelinePause(client, ref, status, scheduled.holder if scheduled else "")
+        if not pause.resumes:
+            return pause
+        if drained:
+            _check_sources(status)
+        try:
+            await pause.pause()
+        except OtherPauseError:
+            continue
+        except BaseException:
+            await pause.resume()
+            raise
+        return pause
+    raise UnavailableError(f"other clients kept changing pipeline {ref.name}", "retry")
 
 
 async def _wait_for_other_pause(

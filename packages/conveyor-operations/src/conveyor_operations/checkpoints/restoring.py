@@ -11,7 +11,7 @@ from conveyor_grpc.errors import ControlError
 from conveyor_grpc.wire import admin_pb2, checkpoint_pb2
 from conveyor_operations.checkpoints.file import SavedPosition
 from conveyor_operations.checkpoints.locations import AnyCheckpoint, store_failures
-from conveyor_operations.checkpoints.pause import pausing
+from conveyor_operations.checkpoints.pause import document_now, pausing
 from conveyor_operations.checkpoints.progress import Progress, Say
 from conveyor_operations.checkpoints.renamed_stages import current_ids
 from conveyor_operations.checkpoints.stage_states import (
@@ -70,7 +70,10 @@ async def restore(
         OperationError: The restore failed. If nothing had been changed yet, the pipeline resumes.
             Otherwise it stays paused, partly restored.
     """
-    document, say = _document(checkpoint, ref) if with_document else None, progress.say
+    document, say = None, progress.say
+    if with_document:
+        schedule = (await document_now(client, ref))["spec"].get("checkpoints")
+        document = _document(checkpoint, ref, schedule)
     changing = False
     added: list[StageState] = []
     if with_document:  # Download it all: the document changes before the needed state is known.
@@ -240,15 +243,18 @@ def _check_stages(checkpoint: AnyCheckpoint, ref: PipelineRef, states: Collectio
         )
 
 
-def _document(checkpoint: AnyCheckpoint, ref: PipelineRef) -> bytes:
+def _document(checkpoint: AnyCheckpoint, ref: PipelineRef, schedule: object) -> bytes:
     """Return the checkpoint's pipeline document, with `enabled` set to false.
+
+    It gets the current `schedule`, so that a rollback neither stops nor prunes checkpoints.
 
     Raises:
         RejectedError: This release cannot read the document.
     """
     saved = checkpoint.header.document
     metadata = {**saved.get("metadata", {}), "name": ref.name, "namespace": ref.namespace}
-    document = {**saved, "metadata": metadata, "spec": {**saved["spec"], "enabled": False}}
+    spec = {**saved["spec"], "enabled": False, "checkpoints": schedule}
+    document = {**saved, "metadata": metadata, "spec": spec}
     try:
         return document_of(document).canonical()
     except DocumentRefused as error:

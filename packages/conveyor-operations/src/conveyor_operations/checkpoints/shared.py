@@ -5,6 +5,7 @@ default/shop/20261221T160000Z.checkpoint    one gzip-compressed line of JSON: th
                                             lists the runs of each stage (see `runs`)
 default/shop/segments/RUN-000000            a part of a run
 default/shop/writing/MILLISECONDS-NUMBER    a marker: a checkpoint is being taken
+default/shop/fence/INCARNATION/             the schedule's state (see `fenced_store`)
 ```
 
 The header is written last, so every run that it refers to exists. Pruning deletes checkpoints and
@@ -140,6 +141,11 @@ class CheckpointStore(NamedTuple):
         """The runs that hold the checkpoints' state."""
         return StoredRuns(self.store, self.prefix)
 
+    @property
+    def markers(self) -> str:
+        """The prefix of the writers' markers."""
+        return f"{self.prefix}writing/"
+
     async def read(self, moment: str) -> SharedCheckpoint:
         """Read a checkpoint's header, given the last component of its name.
 
@@ -190,7 +196,7 @@ class CheckpointStore(NamedTuple):
     @asynccontextmanager
     async def writing(self) -> AsyncIterator[None]:
         """Keep other processes from deleting runs inside the context."""
-        note = f"{self.prefix}writing/{time.time_ns() // 1_000_000}-{secrets.token_hex(6)}"
+        note = f"{self.markers}{time.time_ns() // 1_000_000}-{secrets.token_hex(6)}"
         await self.store.create(note, b"")
         try:
             yield
@@ -206,6 +212,10 @@ class CheckpointStore(NamedTuple):
         """
         moments = sorted(await self._moments(), reverse=True)
         await self.store.delete([f"{self.prefix}{one}" for one in moments[count:]])
+        await self.delete_unreferenced_runs()
+
+    async def delete_unreferenced_runs(self) -> None:
+        """Delete the runs that no checkpoint or active writer needs. Raises like `keep`."""
         runs = await self.runs.parts()
         if await self._has_active_writer():
             return
@@ -225,7 +235,7 @@ class CheckpointStore(NamedTuple):
 
     async def _has_active_writer(self) -> bool:
         """Return whether a writer's marker exists, and delete expired markers."""
-        notes = await self.store.list(f"{self.prefix}writing/")
+        notes = await self.store.list(self.markers)
         now_ms = time.time_ns() // 1_000_000
         old = [
             one

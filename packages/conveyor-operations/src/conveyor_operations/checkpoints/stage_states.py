@@ -6,9 +6,10 @@ import asyncio
 import contextlib
 import secrets
 import sys
-from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
+from conveyor_grpc.channel import LeaderChannel
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.clients.stage_states import StageStatesClient
 from conveyor_grpc.errors import ControlError, DeadlineError, NotFoundError
@@ -37,6 +38,8 @@ WRITE_TRIES = 60
 DIFFERENCES_MAX = 250_000
 """Above this many changed entries, the whole state is written, as their keys are held in memory."""
 
+Connect = Callable[[str], LeaderChannel]
+"""Returns a channel to the sidecar at an address."""
 EntryKey = tuple[str, str, int]
 """The name, key and start that identify an entry."""
 
@@ -68,6 +71,7 @@ class StageState:
         stored_as: str = "",
     ) -> None:
         self.stored_as = stored_as or stage
+        self.connect: Connect = sidecar_channel
         self._sidecar = sidecar
         service = instance.description.name
         self._of: dict[str, Any] = {
@@ -95,7 +99,7 @@ class StageState:
             RejectedError: The service has a database but does not support reading its state.
             ControlError: The instance is unavailable.
         """
-        async with sidecar_channel(self._sidecar) as channel:
+        async with self.connect(self._sidecar) as channel:
             behind_all = wire.StateEntry(name=chr(sys.maxunicode))
             request = wire.ReadStateRequest(**self._of, after=behind_all)
             try:
@@ -146,7 +150,7 @@ class StageState:
             moving=reached is None,
             settle=settle,
         )
-        async with sidecar_channel(self._sidecar) as channel:
+        async with self.connect(self._sidecar) as channel:
             try:
                 found = await StageStatesClient(channel).mark(request)
             except NotFoundError:
@@ -163,7 +167,7 @@ class StageState:
     async def forget(self, names: Sequence[str]) -> None:
         """Let the service stop tracking changes for these marks. Failures are ignored."""
         request = wire.MarkStateRequest(**self._of, forget=names)
-        async with sidecar_channel(self._sidecar) as channel:
+        async with self.connect(self._sidecar) as channel:
             with contextlib.suppress(ControlError):
                 await StageStatesClient(channel).mark(request)
 
@@ -175,7 +179,7 @@ class StageState:
         Raises:
             UnavailableError: The instance no longer uses the database that `look` found.
         """
-        async with sidecar_channel(self._sidecar) as channel:
+        async with self.connect(self._sidecar) as channel:
             client = StageStatesClient(channel)
             request = wire.ReadStateRequest(**self._of, since=since)
             reading = asyncio.create_task(client.read(request))
@@ -227,7 +231,7 @@ class StageState:
             since: The checkpoint's mark, if `entries` contains only its `differences`.
         """
         total, requests = 0, self._requests(entries)
-        async with sidecar_channel(self._sidecar) as channel:
+        async with self.connect(self._sidecar) as channel:
             client = StageStatesClient(channel)
             request: wire.WriteStateRequest | None = wire.WriteStateRequest(**self._of, first=True)
             while request is not None:
@@ -268,7 +272,11 @@ class StageState:
 
 
 async def states_of(
-    client: RouterAdminClient, ref: PipelineRef, *, to_save: bool = False
+    client: RouterAdminClient,
+    ref: PipelineRef,
+    *,
+    to_save: bool = False,
+    connect: Connect = sidecar_channel,
 ) -> Sequence[StageState]:
     """Return the states of a pipeline's transforms.
 
@@ -286,6 +294,8 @@ async def states_of(
     given_up = {one["id"]: one.get("abandonDatabase", "") for one in stages}
     found = []
     for stage, instances in await instances_now(client, status):
+        for instance in instances:
+            instance.connect = connect
         abandoned = given_up.get(stage.stage, "")
         if to_save and abandoned == stage.database:  # The stage has not used another database yet.
             abandoned = ""

@@ -23,7 +23,12 @@ from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import NotFoundError
 from conveyor_grpc.wire import admin_pb2, checkpoint_pb2
 from conveyor_operations.checkpoints.file import CheckpointWriter, Header, SavedPosition
-from conveyor_operations.checkpoints.pause import PipelinePause, document_now, pausing
+from conveyor_operations.checkpoints.pause import (
+    PipelinePause,
+    ScheduledPause,
+    document_now,
+    pausing,
+)
 from conveyor_operations.checkpoints.progress import Progress
 from conveyor_operations.checkpoints.reached import reached
 from conveyor_operations.checkpoints.runs import (
@@ -40,10 +45,16 @@ from conveyor_operations.checkpoints.shared import (
     SharedHeader,
     SharedStage,
 )
-from conveyor_operations.checkpoints.stage_states import NotCaughtUpError, StageState, states_of
+from conveyor_operations.checkpoints.stage_states import (
+    Connect,
+    NotCaughtUpError,
+    StageState,
+    states_of,
+)
 from conveyor_operations.errors import (
     UnavailableError,
 )
+from conveyor_operations.identity import sidecar_channel
 from conveyor_operations.pipelines.reference import PipelineRef
 from conveyor_registry.model import Pipeline
 from conveyor_registry.model.short_pause import switched
@@ -179,6 +190,8 @@ async def take_shared(
     progress: Progress,
     *,
     then: Callable[[SharedCheckpoint, PipelinePause], Awaitable[None]] | None = None,
+    scheduled: ScheduledPause | None = None,
+    connect: Connect = sidecar_channel,
 ) -> tuple[SharedCheckpoint, Taken]:
     """Write an incremental checkpoint, with only the changes since an earlier one.
 
@@ -190,6 +203,8 @@ async def take_shared(
         progress: Receives progress messages.
         then: Called once the checkpoint is stored. If given, the pipeline stays paused until it
             returns.
+        scheduled: The conditions of a scheduled checkpoint, which pauses at most once.
+        connect: Opens the channels to sidecars.
 
     Raises:
         OperationError: The pipeline did not drain, or a transform's state cannot be read.
@@ -200,7 +215,14 @@ async def take_shared(
         with tempfile.TemporaryDirectory() as name:
             directory = Path(name)
             async with _take(
-                client, ref, drain_timeout_s, directory, progress, known=known
+                client,
+                ref,
+                drain_timeout_s,
+                directory,
+                progress,
+                known=known,
+                scheduled=scheduled,
+                connect=connect,
             ) as taken:
                 if then is not None:
                     written = await _store(shelf, known, taken, directory, progress)
@@ -274,6 +296,8 @@ async def _take(
     progress: Progress,
     *,
     known: Sequence[SharedCheckpoint] = (),
+    scheduled: ScheduledPause | None = None,
+    connect: Connect = sidecar_channel,
 ) -> AsyncIterator[Taken]:
     """Capture a checkpoint into local files, and keep the pipeline paused inside the context.
 
@@ -287,9 +311,11 @@ async def _take(
         directory: The directory for the run files.
         progress: Receives progress messages.
         known: Earlier checkpoints, newest first.
+        scheduled: The conditions of a scheduled checkpoint, which pauses at most once.
+        connect: Opens the channels to sidecars.
     """
     before = await document_now(client, ref)
-    states = [ReadState(one) for one in await states_of(client, ref, to_save=True)]
+    states = [ReadState(one) for one in await states_of(client, ref, to_save=True, connect=connect)]
     marks = {one.stage: [other.mark_of(one.stage) for other in known] for one in states}
     for _ in range(READS_MAX):
         began_s = time.monotonic()
@@ -300,14 +326,16 @@ async def _take(
     end_s = time.monotonic() + drain_timeout_s
     while True:
         began_s = time.monotonic()
-        async with pausing(client, ref, drain_timeout_s, drained=True) as pause:
+        async with pausing(
+            client, ref, drain_timeout_s, drained=True, scheduled=scheduled
+        ) as pause:
             header, stages = await _header(client, ref, pause.status)
             _check_states(ref, header, before)
             try:
                 for one in states:
                     await one.read(directory, progress, reached=stages[one.stage])
             except NotCaughtUpError:
-                if not pause.resumes or time.monotonic() > end_s:
+                if scheduled or not pause.resumes or time.monotonic() > end_s:
                     raise
             else:
                 await pause.check()

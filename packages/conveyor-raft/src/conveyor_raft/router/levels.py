@@ -129,6 +129,9 @@ A router that cannot read the manifest would assign its stages to any service wi
 STAGE_KEYS: Mapping[str, int] = {"renamedFrom": 3, "match": CONNECTORS}
 """The keys that were added to stages. A router does not run a manifest it cannot read."""
 
+PIPELINE_KEYS: Mapping[str, int] = {"checkpoints": 3}
+"""The keys that were added to the `spec` of a pipeline."""
+
 TABLES: Mapping[str, int] = {"waiting_parts": 2, "join_tokens": 2, "revoked": 2}
 """Tables of the state that the first release does not have."""
 
@@ -157,6 +160,7 @@ NEWEST = max(
     *COMMAND_FIELDS.values(),
     *SERVICE_KEYS.values(),
     *STAGE_KEYS.values(),
+    *PIPELINE_KEYS.values(),
     *TABLES.values(),
     *RECORD_FIELDS.values(),
 )

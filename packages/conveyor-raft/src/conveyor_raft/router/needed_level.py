@@ -67,11 +67,14 @@ def _of_document(document: bytes) -> int:
 
 def _of_pipeline(manifest: bytes) -> int:
     # Skips parsing in most cases.
-    if not any(key.encode() in manifest for key in (*levels.STAGE_KEYS, "connector/", "config")):
+    keys = (*levels.PIPELINE_KEYS, *levels.STAGE_KEYS, "connector/", "config")
+    if not any(key.encode() in manifest for key in keys):
         return levels.FIRST
     try:
-        stages = json.loads(manifest)["spec"]["stages"]
+        spec = json.loads(manifest)["spec"]
+        stages = spec["stages"]
         found = [levels.STAGE_KEYS.get(key, levels.FIRST) for stage in stages for key in stage]
+        found += [levels.PIPELINE_KEYS.get(key, levels.FIRST) for key in spec]
         return max(*found, levels.CONNECTORS if any(map(_is_connector, stages)) else levels.FIRST)
     except (ValueError, LookupError, TypeError, AttributeError):  # It has none of these keys.
         return levels.FIRST

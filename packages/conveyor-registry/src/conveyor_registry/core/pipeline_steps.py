@@ -116,7 +116,7 @@ class PipelineSteps:
         hosts = None if record.deleting else self._host()
         pause_ends_ms = _pause_ends_ms(record)
         if pause_ends_ms is not None and pause_ends_ms <= now_ms:
-            self._commands.append(_resumed(record))
+            self._commands.append(resume_command(record))
         elif not record.enabled or record.deleting:
             self._wind_down(seen, now_ms)
         elif record.phase is PipelinePhase.FAILED or (
@@ -400,7 +400,8 @@ def _pause_ends_ms(record: PipelineRecord) -> int | None:
     return None if seconds is None else record.updated_ms + seconds * 1_000
 
 
-def _resumed(record: PipelineRecord) -> SingleCommand:
+def resume_command(record: PipelineRecord) -> SingleCommand:
+    """Return the command that ends a pause, unless the pipeline has changed by then."""
     document = document_of(switched(parsed_pipeline(record.manifest).plain(), enabled=True))
     return RouterCommand.UpdatePipeline(
         pipeline_id=record.pipeline_id,

@@ -127,11 +127,13 @@ def manifest_for_sidecars(record: PipelineRecord) -> bytes:
 
     A sidecar before 0.3.0 ignores storage IDs, and would run a renamed stage with an empty state.
     It does not run a document that has `renamedFrom`, so every stage with a storage ID gets one.
+    It would also reject `checkpoints`, which only routers need, so that key is removed.
     """
     in_use = storage_ids_in_use(record)
-    if not in_use:
+    if not in_use and b'"checkpoints"' not in record.manifest:
         return record.manifest
     document = json.loads(record.manifest)
+    document["spec"].pop("checkpoints", None)
     for stage in document["spec"]["stages"]:
         if stage["id"] in in_use:
             stage.setdefault("renamedFrom", stage["id"])

@@ -30,6 +30,7 @@ from conveyor_registry.model.policies import (
     CALL_TIMEOUT_DEFAULT_MS,
     Batch,
     BatchPolicy,
+    CheckpointPolicy,
     DeadLetterPolicy,
     Delivery,
     ManifestPart,
@@ -359,6 +360,10 @@ class PipelineSpec(ManifestPart):
     """
     dead_letters: Annotated[DeadLetterPolicy, Absent] = DeadLetterPolicy()
     """Retention time and disk limit for dead letters."""
+    checkpoints: CheckpointPolicy | None = None
+    """Schedule on which the cluster saves the pipeline's positions and state. If unset, checkpoints
+    are taken only on request.
+    """
 
     @field_validator("stages")
     @classmethod

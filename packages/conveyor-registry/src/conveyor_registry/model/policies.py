@@ -1,4 +1,4 @@
-"""Policies for delivery, retries, batching, slow consumers and dead letters.
+"""Policies for delivery, retries, batching, slow consumers, dead letters and checkpoints.
 
 Every number is range-checked here, so later code can rely on it. A stage overrides its service
 document key by key, so a batch policy may be partial; `BatchPolicy.over` fills in the missing keys.
@@ -11,6 +11,7 @@ from pydantic import BaseModel, ConfigDict, Field, model_validator
 from pydantic.alias_generators import to_camel
 from pydantic_core import PydanticCustomError
 
+from conveyor_registry.model.checkpoint_location import CheckpointLocation
 from conveyor_registry.model.units import ByteCount, Count, DurationMs, Ratio, Within
 
 RETRY_ATTEMPTS_MAX = 100
@@ -157,6 +158,21 @@ class DeadLetterPolicy(ManifestPart):
     bytes: Annotated[ByteCount, Within("64KiB", "1024GiB")] = 1 << 30
     """Maximum disk space for the pipeline's dead letters on each sidecar. At the limit, a stage
     that needs to dead-letter a record blocks, so nothing is dropped.
+    """
+
+
+class CheckpointPolicy(ManifestPart):
+    """The schedule, retention and location of the checkpoints that the cluster takes."""
+
+    every_ms: Annotated[DurationMs, Within("1s", "366d")]
+    """Time from the end of one checkpoint to the start of the next. A checkpoint is skipped if the
+    pipeline is not running or has read nothing new.
+    """
+    keep: Annotated[Count, Field(ge=1, le=1_000)] = 24
+    """Number of scheduled checkpoints to retain. Manual checkpoints are never deleted."""
+    to: CheckpointLocation | None = None
+    """`s3://BUCKET/PREFIX`, or a directory that all routers share. Defaults to the first location
+    that the routers' setting `checkpoints.locations` allows.
     """
 
 

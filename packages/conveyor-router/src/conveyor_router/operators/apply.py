@@ -41,7 +41,7 @@ from conveyor_raft.router.commands import Batch
 from conveyor_registry import Matcher, model
 from conveyor_registry.core import changed_ways
 from conveyor_registry.core.data_effects import left_behind
-from conveyor_registry.core.matching import applied_document
+from conveyor_registry.core.matching import applied_document, parsed_pipeline
 from conveyor_registry.core.pipeline_change import DuplicatePipelines, PipelineChange
 from conveyor_registry.core.quotas import Quotas
 from conveyor_registry.core.stage_storage import outdated_sidecars
@@ -112,6 +112,7 @@ class Applier:
                 state = await self._plane.leader_state()
             _check_revision(state, request.expected_revision)
             _judge_changes(candidates, state, request, self._plane.counters.dead_letters_kept())
+            _check_schedules(candidates, state, self._plane)
             _hold_to_quotas(candidates, state)
             commands = _decide(candidates, state)
             _tell_before(candidates, state)
@@ -328,6 +329,19 @@ def _judge_changes(
             )
         if needs_upgrade and (why := outdated_sidecars(state, document.namespace)):
             candidate.problems.append(model.Problem.error(("spec",), why))
+
+
+def _check_schedules(
+    candidates: Sequence[_Candidate], state: RouterState, plane: ControlPlane
+) -> None:
+    """Check new and changed schedules only, so that a withdrawn location cannot prevent a pause."""
+    for candidate in candidates:
+        document = candidate.document
+        if isinstance(document, model.Pipeline) and (policy := document.spec.checkpoints):
+            recorded = state.pipelines.get(document.id)
+            if recorded is None or parsed_pipeline(recorded.manifest).spec.checkpoints != policy:
+                routers = len(plane.node.members)
+                candidate.problems.extend(plane.checkpoints.locations.problems(document, routers))
 
 
 def _has_renames(document: model.Pipeline) -> bool:

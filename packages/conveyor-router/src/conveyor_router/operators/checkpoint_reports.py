@@ -1,15 +1,16 @@
-"""The checkpoint status that clients have reported, kept in the leader's memory.
+"""The checkpoint status of schedules and clients, kept in the leader's memory.
 
 Reports are not written to the log. A new leader knows only later reports, which `--every` repeats.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from conveyor_grpc.wire.admin_pb2 import CheckpointReport
 from conveyor_raft.router import PipelineRecord
+from conveyor_router.duties.checkpoints.locations import CheckpointLocations
 
 PLACES_MAX = 4
 """The number of storage locations kept per pipeline. The least recently reported is evicted."""
@@ -35,6 +36,10 @@ class CheckpointReports:
     def __init__(self) -> None:
         self._heard: dict[tuple[str, int], dict[str, _ReceivedReport]] = {}
         """Keyed by pipeline and incarnation."""
+        self.scheduled: dict[str, Callable[[], CheckpointReport]] = {}
+        """Returns the status of each pipeline's schedule, while this router is the leader."""
+        self.locations = CheckpointLocations(is_local=False)
+        """The locations that schedules may use."""
 
     def clear(self) -> None:
         """Discard all reports, because another leader may have received newer ones."""
@@ -72,6 +77,11 @@ class CheckpointReports:
             del places[next(iter(places))]
 
     def of(self, record: PipelineRecord, now_ms: int) -> list[CheckpointReport]:
-        """Return a pipeline's reports, sorted by location."""
+        """Return a pipeline's reports, sorted by location. A schedule's takes precedence."""
         places = self._heard.get((record.pipeline_id, record.created_ms), {})
-        return [places[place].as_of(now_ms) for place in sorted(places)]
+        reports = {place: one.as_of(now_ms) for place, one in places.items()}
+        if scheduled := self.scheduled.get(record.pipeline_id):
+            report = scheduled()
+            report.failure = report.failure[:TEXT_MAX]
+            reports[report.place] = report
+        return [reports[place] for place in sorted(reports)]

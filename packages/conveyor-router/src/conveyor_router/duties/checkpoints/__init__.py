@@ -1,0 +1,1 @@
+"""The checkpoints that manifests schedule with `spec.checkpoints`."""
