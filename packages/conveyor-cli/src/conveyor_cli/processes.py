@@ -21,7 +21,7 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -81,6 +81,8 @@ class LocalProcess:
         log: The file to which standard output and standard error are appended.
         directory: The working directory. Defaults to the caller's.
         output: A file that receives standard output instead of `log`.
+        inherits_output: Whether standard output goes to the caller's instead of a file.
+        withheld: The caller's variables that the process does not inherit.
     """
 
     name: str
@@ -90,20 +92,23 @@ class LocalProcess:
     _process: subprocess.Popen[bytes] | None = None
     directory: Path | None = field(default=None, kw_only=True)
     output: Path | None = field(default=None, kw_only=True)
+    inherits_output: bool = field(default=False, kw_only=True)
+    withheld: Collection[str] = field(default=(), kw_only=True)
 
     def start(self) -> None:
         """Start the process. Raise `ProcessFailedError` if it is already running."""
         if self.running:
             raise ProcessFailedError(f"{self.name} is already running as process {self.pid}")
         self.log.parent.mkdir(parents=True, exist_ok=True)
+        inherited = {k: v for k, v in os.environ.items() if k not in self.withheld}
         with self.log.open("ab") as log, (self.output or self.log).open("ab") as output:
             self._process = subprocess.Popen(
                 list(self.command),
                 stdin=subprocess.DEVNULL,
-                stdout=output,
+                stdout=None if self.inherits_output else output,
                 stderr=log,
                 cwd=self.directory,
-                env={**os.environ, **self.environment},
+                env={**inherited, **self.environment},
                 start_new_session=True,
             )
 
@@ -189,6 +194,14 @@ class LocalProcess:
         except subprocess.TimeoutExpired:
             return False
         return True
+
+
+def exit_text(code: int) -> str:
+    """Describe an exit code, which is negative for a signal."""
+    if code >= 0:
+        return f"exited with code {code}"
+    names = {one.value: one.name for one in signal.Signals}
+    return f"was killed by {names.get(-code, f'signal {-code}')}"
 
 
 def children_of(pid: int) -> list[int]:

@@ -6,6 +6,7 @@ from typing import Any
 import click
 
 from conveyor_cli.context import CommandContext, connected_command
+from conveyor_cli.dev.project_router import load_project_env
 from conveyor_cli.display.apply_outcomes import (
     document_before,
     document_data,
@@ -123,6 +124,7 @@ def validate(context: CommandContext, *, paths: Sequence[str]) -> None:
     services exist and have the required capabilities, use `conveyor apply --dry-run`.
     """
     form = context.output
+    load_project_env()
     try:
         manifests = load_checked(paths)
     except ManifestsRefused as error:

@@ -12,6 +12,8 @@ from conveyor_cli.commands.apply import files_option
 from conveyor_cli.connectors import views
 from conveyor_cli.connectors.installed import KINDS, install_line, installed, look_up
 from conveyor_cli.context import CommandContext, connected_command
+from conveyor_cli.dev.project import find
+from conveyor_cli.dev.project_router import load_project_env
 from conveyor_cli.display.lines import Text
 from conveyor_cli.display.output import print_data, print_lines
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
@@ -128,13 +130,15 @@ def check(
     is an error.
 
     With --local or --policy, or if the routers' address is on this machine and no router listens
-    there, the stages are checked as `conveyor dev` would run them: in the manifests' directory,
+    there, the stages are checked as `conveyor dev` would run them: in the project directory,
     under its policy, and with the secrets in your environment.
     """
+    if is_local := local or policy or all(map(_is_unused_loopback, context.endpoints)):
+        load_project_env()
     manifests = read_checked(paths)
     for warning in manifests.warnings:
         click.secho(shown(str(warning)), fg="yellow", err=True)
-    if local or policy or all(map(_is_unused_loopback, context.endpoints)):
+    if is_local:
         checks = _check_in_project(manifests, paths, policy)
     else:
         checks = context.run(
@@ -175,7 +179,7 @@ def _check_in_project(
     # This import is slow, and `list` and `describe` do not need it.
     from conveyor_cli.connectors.local_checks import check_locally  # noqa: PLC0415
 
-    directories = {(one if one.is_dir() else one.parent).resolve() for one in map(Path, paths)}
+    directories = {find(Path(one).absolute()).directory.resolve() for one in paths}
     if len(directories) > 1:
         raise CommandFailed(
             "without a cluster, the manifests must be in one project directory",

@@ -9,6 +9,7 @@ from typing import IO
 import click
 
 from conveyor_cli.arguments.qualified_names import split_name
+from conveyor_cli.dev.project_router import project_sidecar
 from conveyor_cli.display.output import print_data
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
 from conveyor_cli.options import OutputFormat, Shared
@@ -99,6 +100,8 @@ def push(
         if own != namespace:
             raise click.UsageError(f"{source} and {own}/{pipeline} are in different namespaces")
         pipeline = f"{own}/{pipeline}"
+
+    sidecar = sidecar or project_sidecar()
 
     async def run() -> None:
         client = PushClient(name, pipeline=pipeline, sidecar=sidecar)

@@ -54,7 +54,7 @@ def look_up(catalog: Catalog, name: str, kind: str) -> Installed:
         catalog.load_runnable(name, kind)
     except ConnectorUnavailableError as error:
         owner = catalog.distribution(name, kind)
-        needed = () if owner is None else _requirements(owner, model.connector_type.extra)
+        needed = () if owner is None else extra_requirements(owner, model.connector_type.extra)
         return Installed(name, kind, model, str(error), tuple(needed))
     return Installed(name, kind, model)
 
@@ -65,7 +65,7 @@ def install_line(connectors: Iterable[Installed]) -> str:
     return shlex.join(["pip", "install", *requirements]) if requirements else ""
 
 
-def _requirements(distribution: metadata.Distribution, extra: str) -> Iterator[str]:
+def extra_requirements(distribution: metadata.Distribution, extra: str) -> Iterator[str]:
     """Yield the third-party packages of an extra.
 
     Conveyor's own packages are resolved here, because asking an index for them by name could
@@ -81,4 +81,4 @@ def _requirements(distribution: metadata.Distribution, extra: str) -> Iterator[s
             yield str(requirement)
             continue
         for inner in requirement.extras:
-            yield from _requirements(metadata.distribution(requirement.name), inner)
+            yield from extra_requirements(metadata.distribution(requirement.name), inner)

@@ -24,7 +24,7 @@ from conveyor_cli.manifests import load_checked
 from conveyor_config import ConfigError, Manifests, load_manifests
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import ControlError, NotFoundError
-from conveyor_grpc.wire.admin_pb2 import APPLY_OUTCOME_REFUSED
+from conveyor_grpc.wire.admin_pb2 import APPLY_OUTCOME_REFUSED, APPLY_OUTCOME_UNCHANGED
 from conveyor_operations.pipelines.pausing import enable
 from conveyor_operations.pipelines.rejections import unconfirmed
 from conveyor_registry.core.data_effects import EffectKind
@@ -45,17 +45,39 @@ class AppliedManifests:
         self._admin = admin
         self._screen = screen
         self._record = record
+        self._is_early = False
+        self._retries = True
         self._parts: Mapping[str, Manifests] = {}
         self._rejections: dict[str, list[str]] = {}
         """The problems last printed for each rejected file."""
 
-    async def apply(self, files: Sequence[Path]) -> bool:
+    @property
+    def rejected(self) -> list[str]:
+        """The files that the router has rejected."""
+        return list(self._rejections)
+
+    async def apply_early(self, files: Sequence[Path]) -> None:
+        """Apply the files before their services run, and print only what changes.
+
+        A rejection or a warning may be due to the missing services, so `apply` must follow.
+        """
+        self._is_early = True
+        try:
+            await self.apply(files)
+        finally:
+            self._is_early = False
+
+    async def apply(self, files: Sequence[Path], *, retries: bool = True) -> bool:
         """Apply the files. A rejected file does not block the others.
+
+        Args:
+            files: The project's manifests.
+            retries: Whether the caller will call `retry`.
 
         Returns:
             False if the router could not be reached, in which case the caller should retry.
         """
-        self._rejections = {}
+        self._rejections, self._retries = {}, retries
         try:
             manifests = load_checked(map(near, files))
             parts = {str(file): load_manifests([near(file)]) for file in files}
@@ -65,7 +87,7 @@ class AppliedManifests:
                 NAME, "nothing was changed; the pipelines keep running as before", "yellow"
             )
             return True
-        for warning in manifests.warnings:
+        for warning in () if self._is_early else manifests.warnings:
             self._screen.say(NAME, shown(str(warning)), "yellow")
         self._parts = parts
         try:
@@ -105,14 +127,18 @@ class AppliedManifests:
                 )
             before = [document_before(answer) for answer in response.documents]
             outcomes = list(outcome_lines(manifests, before, response))
+            is_same = all(one.outcome == APPLY_OUTCOME_UNCHANGED for one in response.documents)
+            if self._is_early and (is_same or not is_held):
+                outcomes = []
         if not is_held and (not file or self._rejections.get(file) == problems):
             return False
-        for line in [*problems, *outcomes]:
+        for line in outcomes if self._is_early else [*problems, *outcomes]:
             self._screen.say(NAME, line)
         if is_held:
             self._rejections.pop(file, None)
         else:
             self._rejections[file] = problems
+        if not is_held and self._retries and not self._is_early:
             self._screen.say(NAME, f"{Path(file).name} is retried until it is accepted", "yellow")
         return is_held
 
@@ -153,7 +179,9 @@ class AppliedManifests:
             forget = f"`conveyor delete pipeline {name}` also deletes its positions"
             self._screen.say(NAME, f"stopping {name}, which is no longer in any manifest; {forget}")
         held = [(*key, file) for key, file in present.items()]
-        self._record.write_text(json.dumps([*held, *left]))
+        draft = self._record.with_suffix(".tmp")
+        draft.write_text(json.dumps([*held, *left]))
+        draft.replace(self._record)
 
 
 def _apply_command(file: str, *options: str) -> str:

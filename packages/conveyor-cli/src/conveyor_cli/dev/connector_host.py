@@ -1,4 +1,4 @@
-"""The connector host of `conveyor dev`, which runs once a manifest names a connector."""
+"""The connector host of a project, which runs once a manifest names a connector."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from conveyor_cli.dev.logs import LogReader
 from conveyor_cli.dev.project import near
 from conveyor_cli.dev.screen import Screen
 from conveyor_cli.errors import shown
-from conveyor_cli.processes import LocalCluster, LocalProcess
+from conveyor_cli.processes import LocalCluster, LocalProcess, exit_text
 from conveyor_config import ConfigError
 from conveyor_config.placeholders import literal
 from conveyor_connectors.catalog import Catalog
@@ -76,8 +76,8 @@ class ConnectorHost:
             output=logs / f"{RECORDS}.log",
         )
 
-    def report_missing_drivers(self, connectors: Collection[tuple[str, str]]) -> None:
-        """Print how to install the drivers of these names and kinds, once for each connector."""
+    def report_missing_drivers(self, connectors: Collection[tuple[str, str]]) -> bool:
+        """Print once how to install the connectors' drivers, and return whether any is missing."""
         new = sorted({*connectors} & {*self._catalog.names()} - self._reported)
         self._reported.update(new)
         lacking: list[Installed] = []
@@ -86,8 +86,9 @@ class ConnectorHost:
                 self._screen.say(NAME, shown(found.problem), "yellow")
                 lacking.append(found)
         if line := install_line(lacking):
-            self._screen.say(NAME, "run this command, and restart `conveyor dev`:", "yellow")
+            self._screen.say(NAME, "run this command, and start the project again:", "yellow")
             self._screen.say(NAME, shown(line))
+        return bool(lacking)
 
     async def follow_policy(self, *, revive: bool = False) -> None:
         """Start the host, or restart it if its policy has changed.
@@ -122,14 +123,11 @@ class ConnectorHost:
         scope = f"with the policy in {file}" if file else f"with access to {allowed}"
         self._screen.say(NAME, shown(f"{verb}, {scope}"))
 
-    def report_exit(self) -> bool:
-        """Report an unexpected exit once, and return whether there was one."""
-        if not self._should_run or self.process.running:
-            return False
-        self._should_run = False
-        text = f"exited with code {self.process.exit_code}; it restarts when a manifest changes"
-        self._screen.say(NAME, text, "red")
-        return True
+    def report_exit(self) -> None:
+        """Report an unexpected exit once."""
+        if self._should_run and (code := self.process.exit_code) is not None:
+            self._should_run = False
+            self._screen.say(NAME, f"{exit_text(code)}; it restarts when a manifest changes", "red")
 
     def say_output(self, logs: LogReader) -> None:
         """Print the new records of `stdout` sinks, and the host's log without its routine lines."""

@@ -1,7 +1,7 @@
-"""Stop the router, sidecar and connector host of `conveyor dev` if that command is killed.
+"""Stop the router, sidecar and connector host if `conveyor dev` or `conveyor run` is killed.
 
 The guard is a separate process that reads their process IDs from a pipe. The pipe closes when
-`conveyor dev` exits, for whatever reason.
+the command exits, for whatever reason.
 """
 
 from __future__ import annotations
@@ -28,15 +28,15 @@ class Guard:
         """
         if self._process.stdin is not None and pids != self._pids:
             self._pids = pids
-            self._process.stdin.write(" ".join(map(str, pids)) + "\n")
-            self._process.stdin.flush()
+            with contextlib.suppress(BrokenPipeError):  # The guard itself was killed.
+                os.write(self._process.stdin.fileno(), f"{' '.join(map(str, pids))}\n".encode())
 
 
 @contextlib.contextmanager
 def guard() -> Iterator[Guard]:
     """Run a guard until the context exits. The watched processes must have stopped by then."""
     process = subprocess.Popen(
-        [sys.executable, "-m", "conveyor_cli.dev.guard"],
+        [sys.executable, "-P", "-m", "conveyor_cli.dev.guard"],
         stdin=subprocess.PIPE,
         text=True,
         start_new_session=True,

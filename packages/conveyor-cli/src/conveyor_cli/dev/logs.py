@@ -10,6 +10,11 @@ LOG_BYTES_MAX = 64 << 20
 """A log is truncated once this much has been read, because a session may last for days."""
 
 
+def log_file(directory: Path, name: str) -> Path:
+    """Return the log of a process, whose name may be a path."""
+    return directory / f"{name.replace('/', '_')}.log"
+
+
 class LogReader:
     """Follows the logs in a directory. Logs from earlier runs are deleted first."""
 
@@ -22,7 +27,7 @@ class LogReader:
     def lines(self, names: Iterable[str]) -> Iterator[tuple[str, str]]:
         """Yield the log's name and the text of each new, complete line."""
         for name in names:
-            log = self._directory / f"{name}.log"
+            log = log_file(self._directory, name)
             start = self._read.get(log, 0)
             if not log.exists() or log.stat().st_size == start:
                 continue

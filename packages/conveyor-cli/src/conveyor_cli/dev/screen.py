@@ -67,6 +67,9 @@ class Screen:
         for line in text.splitlines():
             self._print(front + (click.style(line, fg=colour) if colour else line))
 
+    def relay(self, name: str, line: str) -> None:
+        """Receive a log line of the router or the sidecar. It stays in their log files only."""
+
     def print_record(self, line: str) -> None:
         """Print a line of the `stdout` sink without a prefix, so that it can be piped."""
         if self._live is None:
@@ -85,12 +88,15 @@ class Screen:
         for one in pipelines:
             now = time.monotonic()
             if self._told.setdefault(one.pipeline, _LastStatus(now)).is_due(one, now):
-                self.say(one.pipeline.removeprefix("default/"), _line(one))
+                self._say_status(one, _line(one))
 
     def sum_up(self, pipelines: Sequence[wire.PipelineStatusResponse]) -> None:
         """Print each pipeline's final counts."""
         for one in pipelines:
-            self.say(one.pipeline.removeprefix("default/"), f"in this run: {_numbers(one)}")
+            self._say_status(one, f"in this run: {_numbers(one)}")
+
+    def _say_status(self, status: wire.PipelineStatusResponse, text: str) -> None:
+        self.say(status.pipeline.removeprefix("default/"), text)
 
     def _print(self, line: str) -> None:
         if self._live is None:
@@ -113,6 +119,8 @@ class _LastStatus:
 
     def is_due(self, status: wire.PipelineStatusResponse, now: float) -> bool:
         """Return whether to print the status now, and if so, record it as printed."""
+        if status.summary.paused_for:  # A checkpoint pauses the pipeline briefly.
+            return False
         if status.summary.phase != "Pending":
             self._waits_since = now
         elif now < self._waits_since + PENDING_GRACE_S:
@@ -129,7 +137,7 @@ class _LastStatus:
 
 
 def _row(status: wire.PipelineStatusResponse) -> tuple[object, ...]:
-    read, written, filtered, dead = _counts(status)
+    read, written, filtered, dead = counts(status)
     rates = [rate_of(stage) for stage in status.stages if stage.kind == "Source"]
     return (
         status.pipeline.removeprefix("default/"),
@@ -146,7 +154,7 @@ def _line(status: wire.PipelineStatusResponse) -> str:
 
 
 def _numbers(status: wire.PipelineStatusResponse) -> str:
-    read, written, filtered, dead = map(count, _counts(status))
+    read, written, filtered, dead = map(count, counts(status))
     letters = "dead letter" if dead == "1" else "dead letters"
     numbers = f"{read} read, {written} written, {filtered} filtered, {dead} {letters}"
     if status.dead_letters_kept:
@@ -155,7 +163,7 @@ def _numbers(status: wire.PipelineStatusResponse) -> str:
     return numbers
 
 
-def _counts(status: wire.PipelineStatusResponse) -> tuple[int, int, int, int]:
+def counts(status: wire.PipelineStatusResponse) -> tuple[int, int, int, int]:
     """Return how many records were read, written, filtered and dead-lettered."""
     read = sum(stage.total.records_out for stage in status.stages if stage.kind == "Source")
     written = sum(stage.total.records_out for stage in status.stages if stage.kind == "Sink")
