@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 from google.protobuf.timestamp_pb2 import Timestamp
@@ -20,6 +21,7 @@ from conveyor_sidecar.core.table import InstanceKey, StageKind
 from conveyor_sidecar.record_taps import RecordTaps
 
 ODD = record_pb2.Record(payload=b"x", event_time=Timestamp(seconds=2**60, nanos=10**9))
+CALL = SimpleNamespace(peer=lambda: "ipv4:127.0.0.1:1")
 pytestmark = pytest.mark.asyncio
 
 
@@ -38,7 +40,7 @@ def call(count: int, stage: str = "enrich") -> CallService:
 @asynccontextmanager
 async def looking(taps: RecordTaps, **asked: object) -> AsyncIterator[AsyncIterator[object]]:
     """Open a tap, and yield its stream after the first message."""
-    stream = taps.Tap(wire.TapRequest(pipeline="default/p", **asked), None)  # type: ignore[arg-type]
+    stream = taps.Tap(wire.TapRequest(pipeline="default/p", **asked), CALL)  # type: ignore[arg-type]
     await anext(stream)
     yield stream
     await stream.aclose()  # type: ignore[attr-defined]
@@ -86,7 +88,7 @@ async def test_who_cannot_look_hears_why() -> None:
     for _ in range(record_taps.TAPS_MAX + 1):
         async with looking(taps):
             pass
-    open_ones = [taps.Tap(wire.TapRequest(pipeline="p"), None) for _ in range(record_taps.TAPS_MAX)]  # type: ignore[arg-type]
+    open_ones = [taps.Tap(wire.TapRequest(pipeline="p"), CALL) for _ in range(record_taps.TAPS_MAX)]  # type: ignore[arg-type]
     for one in open_ones:
         await anext(one)
     with pytest.raises(BusyError):
@@ -106,3 +108,20 @@ async def test_tables_count_as_their_rows_and_leave_key_filters_to_the_client() 
         taps.look(tables)
         seen = await anext(stream)
     assert (seen.passed, seen.looked_at, len(seen.records)) == (900, 600, 2)
+
+
+async def test_the_audit_log_lists_the_records_that_were_sent(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """It omits records that the filter excluded, and those that the client never received."""
+    taps = RecordTaps()
+    async with looking(taps, filter='key != "3"') as stream:
+        for count in (5, 2):
+            taps.look(call(count))
+            await anext(stream)
+        taps.look(call(9))
+    assert [line.what for line in caplog.records if line.name == "conveyor.audit"] == [
+        "default/p (all stages)",
+        "default/p/enrich, offsets 0-2,4 of in/0",
+        "default/p/enrich, offsets 0-1 of in/0",
+    ]

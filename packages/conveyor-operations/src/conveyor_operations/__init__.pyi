@@ -15,12 +15,14 @@ from .errors import (
 )
 from .overview.why import Cause, Explanation
 from .pipelines.reference import PipelineRef
+from .records.outcome import RecordOutcome, RecordStep
 from .results import (
     ApplyRejectedError,
     ApplyResult,
     CheckpointResult,
     ClusterStatus,
     DataEffect,
+    DeadLetter,
     DeadLetterGroup,
     DocumentResult,
     PipelineStatus,
@@ -43,6 +45,7 @@ __all__ = [
     "Client",
     "ClusterStatus",
     "DataEffect",
+    "DeadLetter",
     "DeadLetterGroup",
     "DoctorReport",
     "DocumentResult",
@@ -54,6 +57,8 @@ __all__ = [
     "PipelineRef",
     "PipelineStatus",
     "Position",
+    "RecordOutcome",
+    "RecordStep",
     "RedriveResult",
     "RejectedError",
     "RestoreResult",

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager
+from datetime import datetime
 from pathlib import Path
 
 from conveyor_config import Manifests
@@ -22,6 +23,7 @@ from conveyor_operations.checkpoints.saving import Saver
 from conveyor_operations.connection import default_endpoints, router_channel
 from conveyor_operations.dead_letters import requests
 from conveyor_operations.dead_letters.data import groups
+from conveyor_operations.dead_letters.editing import Edit, StoredLetter
 from conveyor_operations.dead_letters.sidecars import Holder, Wanted
 from conveyor_operations.defaults import DEFAULT_TIMEOUT_S
 from conveyor_operations.doctor.examination import DoctorReport, examine
@@ -35,10 +37,13 @@ from conveyor_operations.pipelines.pausing import enable
 from conveyor_operations.pipelines.reference import PipelineRef
 from conveyor_operations.pipelines.rejections import ALL_STAGES
 from conveyor_operations.pipelines.seeking import seek_source
+from conveyor_operations.records.explaining import explain_record
+from conveyor_operations.records.outcome import RecordOutcome
 from conveyor_operations.results import (
     ApplyResult,
     CheckpointResult,
     ClusterStatus,
+    DeadLetter,
     DeadLetterGroup,
     RedriveResult,
     RestoreResult,
@@ -150,6 +155,39 @@ class AsyncClient:
                 client, self._endpoints, ref.name, ref.namespace, timeout_s=self._timeout_s
             )
 
+    async def explain(
+        self,
+        pipeline: str | PipelineRef,
+        *,
+        offset: int,
+        partition: str | int | None = None,
+        stage: str = "",
+    ) -> RecordOutcome:
+        """Report what became of a source record, as far as the sidecars still know.
+
+        An unreachable sidecar does not raise: check `RecordOutcome.complete`.
+
+        Args:
+            pipeline: The pipeline.
+            offset: The record's offset or, without stable offsets, the sidecar's number for it.
+            partition: The partition. Required unless exactly one has a committed position.
+            stage: The source's stage ID. Required if the pipeline has several sources.
+
+        Raises:
+            MissingError: The pipeline, the source or the partition is unknown.
+        """
+        ref = PipelineRef.parse(pipeline)
+        async with self._routers() as client:
+            return await explain_record(
+                client,
+                ref,
+                sidecar_channel,
+                stage=stage,
+                partition=None if partition is None else str(partition),
+                offset=offset,
+                timeout_s=self._timeout_s,
+            )
+
     async def doctor(self) -> DoctorReport:
         """Check the whole cluster, and return each problem with its remedy."""
         async with self._routers() as client:
@@ -227,6 +265,55 @@ class AsyncClient:
             )
             for one in groups(found.given)
         ]
+
+    async def dead_letter(
+        self, pipeline: str | PipelineRef, letter: str, *, original: bool = False
+    ) -> DeadLetter:
+        """Return one dead letter with its record.
+
+        Args:
+            pipeline: The pipeline.
+            letter: The dead letter's name, `NUMBER@SIDECAR`.
+            original: Return the record as it was before any edit.
+        """
+        stored = self._letter(pipeline, letter)
+        async with self._routers() as client:
+            return stored.result(await stored.read(client, original=original))
+
+    async def edit_dead_letter(
+        self,
+        pipeline: str | PipelineRef,
+        letter: str | DeadLetter,
+        *,
+        payload: bytes | str | None = None,
+        key: bytes | str | None = None,
+        headers: Mapping[str, str | None] | None = None,
+        event_time: datetime | None = None,
+        force: bool = False,
+        revert: bool = False,
+    ) -> DeadLetter:
+        """Change the record that `redrive` will send. Its ID and the original are kept.
+
+        Args:
+            pipeline: The pipeline.
+            letter: The dead letter's name, or a result of `dead_letter`. With a result, the edit
+                is rejected if the record has changed since.
+            payload: The new payload. For a table, an Arrow IPC stream or one JSON row per line.
+            key: The new key.
+            headers: The headers to set, with None for those to remove. The others are kept.
+            event_time: The new event time, with a time zone.
+            force: Store the payload even if it is empty, is no longer JSON, or does not fit the
+                columns of its row.
+            revert: Discard all earlier edits first.
+
+        Raises:
+            RejectedError: The edit is invalid, or conflicts with another edit or a redrive.
+        """
+        name, expect = (letter, "") if isinstance(letter, str) else (letter.name, letter.digest)
+        edit = Edit(_bytes(payload), _bytes(key), headers, event_time, force, revert)
+        stored = self._letter(pipeline, name)
+        async with self._routers() as client:
+            return stored.result(await stored.edit(client, edit, expect))
 
     async def redrive(
         self,
@@ -466,6 +553,10 @@ class AsyncClient:
             async with router_channel(self._endpoints) as channel:
                 yield RouterAdminClient(channel, timeout_s=self._timeout_s + extra_s)
 
+    def _letter(self, pipeline: str | PipelineRef, name: str) -> StoredLetter:
+        ref = PipelineRef.parse(pipeline)
+        return StoredLetter(str(ref), name, sidecar_channel, self._timeout_s)
+
     async def _load(self, paths: str | Path | Sequence[str | Path]) -> Manifests:
         listed = [paths] if isinstance(paths, str | Path) else paths
         manifests = await asyncio.to_thread(read_manifests, listed)
@@ -477,6 +568,14 @@ class AsyncClient:
         async with self._routers() as client:
             applied = await enable(client, pipeline.namespace, pipeline.name, enabled=enabled)
         return applied.outcome != admin_pb2.APPLY_OUTCOME_UNCHANGED
+
+
+def _bytes(given: object) -> bytes | None:
+    if isinstance(given, str):
+        return given.encode()
+    if given is None or isinstance(given, bytes):
+        return given
+    raise RejectedError(f"a payload or key must be bytes or a string, not {type(given).__name__}")
 
 
 def _strings(given: Collection[str]) -> list[str]:

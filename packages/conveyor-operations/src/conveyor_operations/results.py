@@ -221,6 +221,35 @@ class DeadLetterGroup:
 
 
 @dataclass(frozen=True, slots=True)
+class DeadLetter:
+    """One dead letter and its record.
+
+    Attributes:
+        name: Its name, as `NUMBER@SIDECAR`.
+        stage: The stage that dead-lettered the record.
+        reason: The error.
+        payload: The exact payload, or None if it was not stored. A table is an Arrow IPC stream.
+        key: The record's key.
+        headers: The record's headers.
+        event_time: The event time in RFC 3339 format, or None.
+        digest: The SHA-256 of this version of the record, as in the audit log.
+        edited_by: Who edited the dead letter last, or None if it is unedited.
+        edited_at: When that was, in UTC.
+    """
+
+    name: str
+    stage: str
+    reason: str
+    payload: bytes | None
+    key: bytes
+    headers: Mapping[str, str]
+    event_time: str | None
+    digest: str
+    edited_by: str | None
+    edited_at: datetime | None
+
+
+@dataclass(frozen=True, slots=True)
 class RedriveResult:
     """The result of `redrive`.
 

@@ -49,6 +49,8 @@ def as_data(tapped: wire.TappedRecord, fields: Collection[str]) -> dict[str, Any
     if fields and not isinstance(value, dict | list):
         value = MASK
     data = record_data(record)
+    if tapped.partition:
+        data.update(partition=tapped.partition, offset=tapped.offset)
     return {
         "at": tapped.at.ToJsonString(),
         "stage": tapped.stage,

@@ -1,4 +1,4 @@
-"""`conveyor dlq`: list, show, redrive and drop a pipeline's dead letters."""
+"""`conveyor dlq`: list, show, edit, redrive and drop a pipeline's dead letters."""
 
 import asyncio
 import sys
@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from conveyor_cli.arguments.qualified_names import qualified_pipeline
+from conveyor_cli.commands.dlq_edit import edit
 from conveyor_cli.context import CommandContext, connected_command
 from conveyor_cli.display import dead_letter_views as letter_views
 from conveyor_cli.display.output import print_data, print_lines
@@ -36,20 +37,23 @@ from conveyor_operations.identity import sidecar_channel
 from conveyor_operations.overview.figures import counted, dead_letters_command
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_registry.model import DEFAULT_NAMESPACE
+from conveyor_sdk.wire.record_pb2 import Record
 
 Command = Callable[..., None]
 
 
 @click.group(
+    commands=[edit],
     epilog=examples(
         "conveyor dlq ls flights                         list failures by stage and reason",
         "conveyor dlq show flights 5e0c11aa              show one dead letter in full",
+        "conveyor dlq edit flights 17@sidecar-1          correct its record",
         "conveyor dlq redrive flights --group 5e0c11aa   retry them after fixing the service",
         "conveyor dlq drop flights --group 5e0c11aa      delete them",
     ),
 )
 def dlq() -> None:
-    """List, show, redrive or drop dead letters.
+    """List, show, edit, redrive or drop dead letters.
 
     A record that a stage cannot process becomes a dead letter. It is acknowledged so that the
     pipeline can continue, and the sidecar stores it with the reason. These commands connect to each
@@ -146,7 +150,7 @@ def ls(
     "show",
     epilog=examples(
         "conveyor dlq show flights 17@sidecar-1",
-        "conveyor dlq show flights 5e0c11aa -o json | jq -r .record.payload_base64 | base64 -d",
+        "conveyor dlq show flights 5e0c11aa --payload > payload.json",
     ),
 )
 @click.argument("pipeline", metavar="[NAMESPACE/]PIPELINE")
@@ -154,9 +158,19 @@ def ls(
 @click.option(
     "-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True, help="The namespace."
 )
+@click.option("--original", is_flag=True, help="Show the record as it was before any edit.")
+@click.option("--payload", is_flag=True, help="Write only the payload's bytes, for a file or pipe.")
 @connected_command
 @qualified_pipeline
-def show(context: CommandContext, *, pipeline: str, letter: str, namespace: str) -> None:
+def show(
+    context: CommandContext,
+    *,
+    pipeline: str,
+    letter: str,
+    namespace: str,
+    original: bool,
+    payload: bool,
+) -> None:
     """Show a dead letter's record, reason, stack trace and origin.
 
     LETTER is a name such as 17@sidecar-1. For a GROUP, its latest dead letter is shown. A binary
@@ -177,7 +191,9 @@ def show(context: CommandContext, *, pipeline: str, letter: str, namespace: str)
         read = await ask(
             await possible_holders(client, name),
             Wanted(name, letters=[chosen]),
-            lambda one, selection: one.read(selection, from_number=number, letters_max=1),
+            lambda one, selection: one.read(
+                selection, from_number=number, letters_max=1, original=original
+            ),
             sidecar_channel,
             timeout_s=context.timeout_s,
         )
@@ -194,8 +210,10 @@ def show(context: CommandContext, *, pipeline: str, letter: str, namespace: str)
             f"run `{dead_letters_command(name)}` to list the dead letters",
         )
     data = letter_data(chosen, found)
-    if context.output == "table":
-        click.echo(letter_views.letter_text(data, found))
+    if payload:
+        _write_payload(found)
+    elif context.output == "table":
+        click.echo(letter_views.letter_text(data, found, original=original))
     else:
         print_data({"kind": "DeadLetter", **data}, context.output)
 
@@ -354,6 +372,16 @@ async def _groups(
     context: CommandContext, client: RouterAdminClient, wanted: Wanted
 ) -> Answers[wire.ListGroupsResponse]:
     return await list_groups(client, wanted, sidecar_channel, timeout_s=context.timeout_s)
+
+
+def _write_payload(found: wire.Letter) -> None:
+    if not found.record:
+        raise CommandFailed("this dead letter's record was not stored", ExitCode.NOT_FOUND)
+    payload = Record.FromString(found.record).payload
+    if sys.stdout.isatty():
+        click.echo(shown(payload.decode(errors="backslashreplace")))
+    else:
+        click.echo(payload, nl=False)
 
 
 def _show_progress(holder: Holder, progress: wire.RedriveProgress) -> None:

@@ -39,7 +39,7 @@ def groups_table(found: list[dict[str, Any]]) -> PlainTable:
     )
 
 
-def letter_text(data: Mapping[str, Any], found: wire.Letter) -> str:
+def letter_text(data: Mapping[str, Any], found: wire.Letter, *, original: bool = False) -> str:
     """Render one dead letter as text."""
     origin, record = data["origin"], data["record"]
     lines = [
@@ -52,7 +52,12 @@ def letter_text(data: Mapping[str, Any], found: wire.Letter) -> str:
     ]
     if data["replay"]:
         lines.append(f"sent       by {data['replay']}, and not known to be acknowledged")
-    if record is None and not data["size"]:
+    if (edit := data["edit"]) and edit["by"]:
+        version = "this is the original" if original else "--original shows the original"
+        lines.append(f"edited     by {edit['by']}, {edit['at']}; {version}")
+    if record is None and edit:
+        lines.append("record     the stored edit is corrupt; run `conveyor dlq edit --revert`")
+    elif record is None and not data["size"]:
         lines.append(
             "record     not stored, so it cannot be redriven; push a corrected record, or fix the "
             "source and seek"

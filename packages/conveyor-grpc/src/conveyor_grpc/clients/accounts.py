@@ -22,3 +22,9 @@ class AccountsClient:
             wire.ReadAccountsRequest(),
             timeout_s=self._timeout_s,
         )
+
+    async def trace(self, request: wire.TraceRecordRequest) -> wire.TraceRecordResponse:
+        """Return what the sidecar knows about one source record."""
+        return await self._channel.call_any(
+            lambda channel: AccountsStub(channel).TraceRecord, request, timeout_s=self._timeout_s
+        )

@@ -29,16 +29,31 @@ class DeadLettersClient:
         )
 
     async def read(
-        self, selection: wire.LetterSelection, *, from_number: int = 0, letters_max: int = 0
+        self,
+        selection: wire.LetterSelection,
+        *,
+        from_number: int = 0,
+        letters_max: int = 0,
+        original: bool = False,
     ) -> wire.ReadLettersResponse:
         """Return a page of dead letters, oldest first, and the start of the next page."""
         return await self._channel.call_any(
             lambda channel: DeadLettersStub(channel).Read,
             wire.ReadLettersRequest(
-                selection=selection, from_number=from_number, letters_max=letters_max
+                selection=selection,
+                from_number=from_number,
+                letters_max=letters_max,
+                original=original,
             ),
             timeout_s=self._timeout_s,
         )
+
+    async def edit(self, request: wire.EditLetterRequest) -> wire.Letter:
+        """Replace the record of a dead letter, and return the result."""
+        response = await self._channel.call_any(
+            lambda channel: DeadLettersStub(channel).Edit, request, timeout_s=self._timeout_s
+        )
+        return response.letter
 
     async def drop(self, selection: wire.LetterSelection) -> int:
         """Permanently delete dead letters, and return how many were deleted."""

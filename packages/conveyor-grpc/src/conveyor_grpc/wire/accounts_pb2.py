@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from conveyor_grpc.wire import sidecar_pb2 as conveyor__grpc_dot_wire_dot_sidecar__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!conveyor_grpc/wire/accounts.proto\x12\x13\x63onveyor.control.v1\x1a conveyor_grpc/wire/sidecar.proto\"\x15\n\x13ReadAccountsRequest\"\xdc\x01\n\x14ReadAccountsResponse\x12\x12\n\nsidecar_id\x18\x01 \x01(\t\x12\x0f\n\x07\x62oot_id\x18\x02 \x01(\t\x12\x32\n\x06stages\x18\x03 \x03(\x0b\x32\".conveyor.control.v1.StageCounters\x12/\n\x05\x65\x64ges\x18\x04 \x03(\x0b\x32 .conveyor.control.v1.EdgeAccount\x12:\n\x0c\x64\x65\x61\x64_letters\x18\x05 \x03(\x0b\x32$.conveyor.control.v1.DeadLetterCount2o\n\x08\x41\x63\x63ounts\x12\x63\n\x0cReadAccounts\x12(.conveyor.control.v1.ReadAccountsRequest\x1a).conveyor.control.v1.ReadAccountsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!conveyor_grpc/wire/accounts.proto\x12\x13\x63onveyor.control.v1\x1a conveyor_grpc/wire/sidecar.proto\"\x15\n\x13ReadAccountsRequest\"\xdc\x01\n\x14ReadAccountsResponse\x12\x12\n\nsidecar_id\x18\x01 \x01(\t\x12\x0f\n\x07\x62oot_id\x18\x02 \x01(\t\x12\x32\n\x06stages\x18\x03 \x03(\x0b\x32\".conveyor.control.v1.StageCounters\x12/\n\x05\x65\x64ges\x18\x04 \x03(\x0b\x32 .conveyor.control.v1.EdgeAccount\x12:\n\x0c\x64\x65\x61\x64_letters\x18\x05 \x03(\x0b\x32$.conveyor.control.v1.DeadLetterCount\"o\n\x12TraceRecordRequest\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12\x13\n\x0bincarnation\x18\x02 \x01(\x04\x12\x0e\n\x06source\x18\x03 \x01(\t\x12\x11\n\tpartition\x18\x04 \x01(\t\x12\x0f\n\x07offsets\x18\x05 \x03(\x04\"\xbd\x01\n\x13TraceRecordResponse\x12-\n\x05steps\x18\x01 \x03(\x0b\x32\x1e.conveyor.control.v1.TraceStep\x12\x31\n\x07\x62\x61tches\x18\x02 \x03(\x0b\x32 .conveyor.control.v1.TracedBatch\x12\x31\n\x06reader\x18\x03 \x01(\x0b\x32!.conveyor.control.v1.TracedReader\x12\x11\n\ttruncated\x18\x04 \x01(\x08\"\xd6\x01\n\tTraceStep\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\r\n\x05stage\x18\x02 \x01(\t\x12\x10\n\x08producer\x18\x03 \x01(\t\x12\x0c\n\x04term\x18\x04 \x01(\x04\x12\x0e\n\x06offset\x18\x05 \x01(\x04\x12\r\n\x05paths\x18\x06 \x03(\x06\x12\x0c\n\x04rows\x18\x07 \x03(\r\x12\x0e\n\x06is_row\x18\x08 \x01(\x08\x12\x0f\n\x07redrive\x18\t \x01(\r\x12\x13\n\x06\x61ge_ms\x18\n \x01(\x04H\x00\x88\x01\x01\x12\x0e\n\x06letter\x18\x0b \x01(\x04\x12\x0e\n\x06reason\x18\x0c \x01(\tB\t\n\x07_age_ms\"\x8c\x01\n\x0bTracedBatch\x12\x0c\n\x04term\x18\x01 \x01(\x04\x12\x15\n\x08previous\x18\x02 \x01(\x04H\x00\x88\x01\x01\x12\x11\n\x04next\x18\x03 \x01(\x04H\x01\x88\x01\x01\x12/\n\x05table\x18\x04 \x01(\x0b\x32 .conveyor.control.v1.TracedTableB\x0b\n\t_previousB\x07\n\x05_next\"B\n\x0bTracedTable\x12\x14\n\x0c\x66irst_offset\x18\x01 \x01(\x04\x12\x0c\n\x04rows\x18\x02 \x01(\x04\x12\x0f\n\x07offsets\x18\x03 \x03(\x04\"v\n\x0cTracedReader\x12\x17\n\x0f\x61ssignment_term\x18\x01 \x01(\x04\x12\x0c\n\x04term\x18\x02 \x01(\x04\x12\x12\n\nlow_offset\x18\x03 \x01(\x04\x12\x13\n\x0bnext_offset\x18\x04 \x01(\x04\x12\x16\n\x0estable_offsets\x18\x05 \x01(\x08\x32\xd1\x01\n\x08\x41\x63\x63ounts\x12\x63\n\x0cReadAccounts\x12(.conveyor.control.v1.ReadAccountsRequest\x1a).conveyor.control.v1.ReadAccountsResponse\x12`\n\x0bTraceRecord\x12\'.conveyor.control.v1.TraceRecordRequest\x1a(.conveyor.control.v1.TraceRecordResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,6 +36,18 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_READACCOUNTSREQUEST']._serialized_end=113
   _globals['_READACCOUNTSRESPONSE']._serialized_start=116
   _globals['_READACCOUNTSRESPONSE']._serialized_end=336
-  _globals['_ACCOUNTS']._serialized_start=338
-  _globals['_ACCOUNTS']._serialized_end=449
+  _globals['_TRACERECORDREQUEST']._serialized_start=338
+  _globals['_TRACERECORDREQUEST']._serialized_end=449
+  _globals['_TRACERECORDRESPONSE']._serialized_start=452
+  _globals['_TRACERECORDRESPONSE']._serialized_end=641
+  _globals['_TRACESTEP']._serialized_start=644
+  _globals['_TRACESTEP']._serialized_end=858
+  _globals['_TRACEDBATCH']._serialized_start=861
+  _globals['_TRACEDBATCH']._serialized_end=1001
+  _globals['_TRACEDTABLE']._serialized_start=1003
+  _globals['_TRACEDTABLE']._serialized_end=1069
+  _globals['_TRACEDREADER']._serialized_start=1071
+  _globals['_TRACEDREADER']._serialized_end=1189
+  _globals['_ACCOUNTS']._serialized_start=1192
+  _globals['_ACCOUNTS']._serialized_end=1401
 # @@protoc_insertion_point(module_scope)

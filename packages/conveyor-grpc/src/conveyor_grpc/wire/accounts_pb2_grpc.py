@@ -39,13 +39,26 @@ class AccountsStub(object):
                 request_serializer=conveyor__grpc_dot_wire_dot_accounts__pb2.ReadAccountsRequest.SerializeToString,
                 response_deserializer=conveyor__grpc_dot_wire_dot_accounts__pb2.ReadAccountsResponse.FromString,
                 _registered_method=True)
+        self.TraceRecord = channel.unary_unary(
+                '/conveyor.control.v1.Accounts/TraceRecord',
+                request_serializer=conveyor__grpc_dot_wire_dot_accounts__pb2.TraceRecordRequest.SerializeToString,
+                response_deserializer=conveyor__grpc_dot_wire_dot_accounts__pb2.TraceRecordResponse.FromString,
+                _registered_method=True)
 
 
 class AccountsServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def ReadAccounts(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Returns the counters that the sidecar will report in its next heartbeat.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def TraceRecord(self, request, context):
+        """Returns what the sidecar knows about one source record and the records derived from it.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -57,6 +70,11 @@ def add_AccountsServicer_to_server(servicer, server):
                     servicer.ReadAccounts,
                     request_deserializer=conveyor__grpc_dot_wire_dot_accounts__pb2.ReadAccountsRequest.FromString,
                     response_serializer=conveyor__grpc_dot_wire_dot_accounts__pb2.ReadAccountsResponse.SerializeToString,
+            ),
+            'TraceRecord': grpc.unary_unary_rpc_method_handler(
+                    servicer.TraceRecord,
+                    request_deserializer=conveyor__grpc_dot_wire_dot_accounts__pb2.TraceRecordRequest.FromString,
+                    response_serializer=conveyor__grpc_dot_wire_dot_accounts__pb2.TraceRecordResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -86,6 +104,33 @@ class Accounts(object):
             '/conveyor.control.v1.Accounts/ReadAccounts',
             conveyor__grpc_dot_wire_dot_accounts__pb2.ReadAccountsRequest.SerializeToString,
             conveyor__grpc_dot_wire_dot_accounts__pb2.ReadAccountsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def TraceRecord(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/conveyor.control.v1.Accounts/TraceRecord',
+            conveyor__grpc_dot_wire_dot_accounts__pb2.TraceRecordRequest.SerializeToString,
+            conveyor__grpc_dot_wire_dot_accounts__pb2.TraceRecordResponse.FromString,
             options,
             channel_credentials,
             insecure,

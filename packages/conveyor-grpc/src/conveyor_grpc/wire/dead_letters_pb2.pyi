@@ -197,9 +197,12 @@ class ReadLettersRequest(_message.Message):
     SELECTION_FIELD_NUMBER: _builtins.int
     FROM_NUMBER_FIELD_NUMBER: _builtins.int
     LETTERS_MAX_FIELD_NUMBER: _builtins.int
+    ORIGINAL_FIELD_NUMBER: _builtins.int
     from_number: _builtins.int
     letters_max: _builtins.int
     """0 means as many as fit in a response."""
+    original: _builtins.bool
+    """Return records as they were before any edit."""
     @_builtins.property
     def selection(self) -> Global___LetterSelection: ...
     def __init__(
@@ -208,10 +211,11 @@ class ReadLettersRequest(_message.Message):
         selection: Global___LetterSelection | None = ...,
         from_number: _builtins.int = ...,
         letters_max: _builtins.int = ...,
+        original: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["selection", b"selection"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_number", b"from_number", "letters_max", b"letters_max", "selection", b"selection"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_number", b"from_number", "letters_max", b"letters_max", "original", b"original", "selection", b"selection"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -266,6 +270,7 @@ class Letter(_message.Message):
     SIZE_FIELD_NUMBER: _builtins.int
     SHA256_FIELD_NUMBER: _builtins.int
     REPLAY_FIELD_NUMBER: _builtins.int
+    EDIT_FIELD_NUMBER: _builtins.int
     number: _builtins.int
     """Identifies the dead letter, together with the sidecar's ID."""
     pipeline: _builtins.str
@@ -291,6 +296,10 @@ class Letter(_message.Message):
     """The ID of a redrive that sent this record, which is not known to be acknowledged."""
     @_builtins.property
     def at(self) -> _timestamp_pb2.Timestamp: ...
+    @_builtins.property
+    def edit(self) -> Global___LetterEdit:
+        """Unset unless the record has been edited."""
+
     def __init__(
         self,
         *,
@@ -313,14 +322,88 @@ class Letter(_message.Message):
         size: _builtins.int = ...,
         sha256: _builtins.str = ...,
         replay: _builtins.str = ...,
+        edit: Global___LetterEdit | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["at", b"at"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "edit", b"edit"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "attempts", b"attempts", "detail", b"detail", "group", b"group", "kind", b"kind", "lineage", b"lineage", "number", b"number", "ordinal", b"ordinal", "partition", b"partition", "pipeline", b"pipeline", "reason", b"reason", "record", b"record", "replay", b"replay", "service", b"service", "sha256", b"sha256", "size", b"size", "source_stage", b"source_stage", "stage", b"stage", "traceparent", b"traceparent"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "attempts", b"attempts", "detail", b"detail", "edit", b"edit", "group", b"group", "kind", b"kind", "lineage", b"lineage", "number", b"number", "ordinal", b"ordinal", "partition", b"partition", "pipeline", b"pipeline", "reason", b"reason", "record", b"record", "replay", b"replay", "service", b"service", "sha256", b"sha256", "size", b"size", "source_stage", b"source_stage", "stage", b"stage", "traceparent", b"traceparent"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Letter: _TypeAlias = Letter  # noqa: Y015
+
+@_typing.final
+class LetterEdit(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BY_FIELD_NUMBER: _builtins.int
+    AT_FIELD_NUMBER: _builtins.int
+    by: _builtins.str
+    @_builtins.property
+    def at(self) -> _timestamp_pb2.Timestamp: ...
+    def __init__(
+        self,
+        *,
+        by: _builtins.str = ...,
+        at: _timestamp_pb2.Timestamp | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["at", b"at"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "by", b"by"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LetterEdit: _TypeAlias = LetterEdit  # noqa: Y015
+
+@_typing.final
+class EditLetterRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PIPELINE_FIELD_NUMBER: _builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
+    EXPECTED_SHA256_FIELD_NUMBER: _builtins.int
+    RECORD_FIELD_NUMBER: _builtins.int
+    pipeline: _builtins.str
+    number: _builtins.int
+    expected_sha256: _builtins.str
+    """The hexadecimal SHA-256 of `Letter.record` as it was read. The edit fails if that has changed."""
+    record: _builtins.bytes
+    """A conveyor.service.v1.Record. Sending the original record reverts all edits."""
+    def __init__(
+        self,
+        *,
+        pipeline: _builtins.str = ...,
+        number: _builtins.int = ...,
+        expected_sha256: _builtins.str = ...,
+        record: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expected_sha256", b"expected_sha256", "number", b"number", "pipeline", b"pipeline", "record", b"record"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___EditLetterRequest: _TypeAlias = EditLetterRequest  # noqa: Y015
+
+@_typing.final
+class EditLetterResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LETTER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def letter(self) -> Global___Letter: ...
+    def __init__(
+        self,
+        *,
+        letter: Global___Letter | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["letter", b"letter"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["letter", b"letter"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___EditLetterResponse: _TypeAlias = EditLetterResponse  # noqa: Y015
 
 @_typing.final
 class DropLettersRequest(_message.Message):
@@ -470,6 +553,8 @@ class RedeliverRequest(_message.Message):
     RECORD_FIELD_NUMBER: _builtins.int
     TRACEPARENT_FIELD_NUMBER: _builtins.int
     ORIGINAL_FIELD_NUMBER: _builtins.int
+    EDIT_FIELD_NUMBER: _builtins.int
+    UNEDITED_RECORD_FIELD_NUMBER: _builtins.int
     pipeline: _builtins.str
     stage: _builtins.str
     replay: _builtins.str
@@ -480,9 +565,14 @@ class RedeliverRequest(_message.Message):
     """All dead letters of this redrive with a lower number are acknowledged."""
     record: _builtins.bytes
     traceparent: _builtins.str
+    unedited_record: _builtins.bytes
     @_builtins.property
     def original(self) -> Global___OriginalId:
         """If unset, the record gets a new ID derived from `replay`, `holder` and `number`."""
+
+    @_builtins.property
+    def edit(self) -> Global___LetterEdit:
+        """For an edited record: the edit and the original record, to keep if it is dead-lettered again."""
 
     def __init__(
         self,
@@ -496,10 +586,12 @@ class RedeliverRequest(_message.Message):
         record: _builtins.bytes = ...,
         traceparent: _builtins.str = ...,
         original: Global___OriginalId | None = ...,
+        edit: Global___LetterEdit | None = ...,
+        unedited_record: _builtins.bytes = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["original", b"original"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["edit", b"edit", "original", b"original"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ended_below", b"ended_below", "holder", b"holder", "number", b"number", "original", b"original", "pipeline", b"pipeline", "record", b"record", "replay", b"replay", "stage", b"stage", "traceparent", b"traceparent"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["edit", b"edit", "ended_below", b"ended_below", "holder", b"holder", "number", b"number", "original", b"original", "pipeline", b"pipeline", "record", b"record", "replay", b"replay", "stage", b"stage", "traceparent", b"traceparent", "unedited_record", b"unedited_record"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -49,6 +49,11 @@ class DeadLettersStub(object):
                 request_serializer=conveyor__grpc_dot_wire_dot_dead__letters__pb2.DropLettersRequest.SerializeToString,
                 response_deserializer=conveyor__grpc_dot_wire_dot_dead__letters__pb2.DropLettersResponse.FromString,
                 _registered_method=True)
+        self.Edit = channel.unary_unary(
+                '/conveyor.control.v1.DeadLetters/Edit',
+                request_serializer=conveyor__grpc_dot_wire_dot_dead__letters__pb2.EditLetterRequest.SerializeToString,
+                response_deserializer=conveyor__grpc_dot_wire_dot_dead__letters__pb2.EditLetterResponse.FromString,
+                _registered_method=True)
         self.Redrive = channel.unary_stream(
                 '/conveyor.control.v1.DeadLetters/Redrive',
                 request_serializer=conveyor__grpc_dot_wire_dot_dead__letters__pb2.RedriveRequest.SerializeToString,
@@ -80,6 +85,13 @@ class DeadLettersServicer(object):
 
     def Drop(self, request, context):
         """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Edit(self, request, context):
+        """Replaces the record that a redrive will send, and keeps the original. Returns the result.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -118,6 +130,11 @@ def add_DeadLettersServicer_to_server(servicer, server):
                     servicer.Drop,
                     request_deserializer=conveyor__grpc_dot_wire_dot_dead__letters__pb2.DropLettersRequest.FromString,
                     response_serializer=conveyor__grpc_dot_wire_dot_dead__letters__pb2.DropLettersResponse.SerializeToString,
+            ),
+            'Edit': grpc.unary_unary_rpc_method_handler(
+                    servicer.Edit,
+                    request_deserializer=conveyor__grpc_dot_wire_dot_dead__letters__pb2.EditLetterRequest.FromString,
+                    response_serializer=conveyor__grpc_dot_wire_dot_dead__letters__pb2.EditLetterResponse.SerializeToString,
             ),
             'Redrive': grpc.unary_stream_rpc_method_handler(
                     servicer.Redrive,
@@ -211,6 +228,33 @@ class DeadLetters(object):
             '/conveyor.control.v1.DeadLetters/Drop',
             conveyor__grpc_dot_wire_dot_dead__letters__pb2.DropLettersRequest.SerializeToString,
             conveyor__grpc_dot_wire_dot_dead__letters__pb2.DropLettersResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Edit(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/conveyor.control.v1.DeadLetters/Edit',
+            conveyor__grpc_dot_wire_dot_dead__letters__pb2.EditLetterRequest.SerializeToString,
+            conveyor__grpc_dot_wire_dot_dead__letters__pb2.EditLetterResponse.FromString,
             options,
             channel_credentials,
             insecure,

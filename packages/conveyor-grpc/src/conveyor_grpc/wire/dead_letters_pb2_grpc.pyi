@@ -38,6 +38,8 @@ class DeadLettersStub:
     Read: _grpc.UnaryUnaryMultiCallable[_dead_letters_pb2.ReadLettersRequest, _dead_letters_pb2.ReadLettersResponse]
     """Returns a page of complete dead letters, oldest first."""
     Drop: _grpc.UnaryUnaryMultiCallable[_dead_letters_pb2.DropLettersRequest, _dead_letters_pb2.DropLettersResponse]
+    Edit: _grpc.UnaryUnaryMultiCallable[_dead_letters_pb2.EditLetterRequest, _dead_letters_pb2.EditLetterResponse]
+    """Replaces the record that a redrive will send, and keeps the original. Returns the result."""
     Redrive: _grpc.UnaryStreamMultiCallable[_dead_letters_pb2.RedriveRequest, _dead_letters_pb2.RedriveProgress]
     """Sends dead letters back into the pipeline. A dead letter is deleted once its record, and every
     record derived from it, is acknowledged. If the caller cancels, no more are sent, but those in
@@ -56,6 +58,8 @@ class DeadLettersAsyncStub(DeadLettersStub):
     Read: _aio.UnaryUnaryMultiCallable[_dead_letters_pb2.ReadLettersRequest, _dead_letters_pb2.ReadLettersResponse]  # type: ignore[assignment]
     """Returns a page of complete dead letters, oldest first."""
     Drop: _aio.UnaryUnaryMultiCallable[_dead_letters_pb2.DropLettersRequest, _dead_letters_pb2.DropLettersResponse]  # type: ignore[assignment]
+    Edit: _aio.UnaryUnaryMultiCallable[_dead_letters_pb2.EditLetterRequest, _dead_letters_pb2.EditLetterResponse]  # type: ignore[assignment]
+    """Replaces the record that a redrive will send, and keeps the original. Returns the result."""
     Redrive: _aio.UnaryStreamMultiCallable[_dead_letters_pb2.RedriveRequest, _dead_letters_pb2.RedriveProgress]  # type: ignore[assignment]
     """Sends dead letters back into the pipeline. A dead letter is deleted once its record, and every
     record derived from it, is acknowledged. If the caller cancels, no more are sent, but those in
@@ -89,6 +93,14 @@ class DeadLettersServicer(metaclass=_abc_1.ABCMeta):
         request: _dead_letters_pb2.DropLettersRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_dead_letters_pb2.DropLettersResponse, _abc.Awaitable[_dead_letters_pb2.DropLettersResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def Edit(
+        self,
+        request: _dead_letters_pb2.EditLetterRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_dead_letters_pb2.EditLetterResponse, _abc.Awaitable[_dead_letters_pb2.EditLetterResponse]]:
+        """Replaces the record that a redrive will send, and keeps the original. Returns the result."""
 
     @_abc_1.abstractmethod
     def Redrive(

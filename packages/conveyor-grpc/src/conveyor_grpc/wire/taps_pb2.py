@@ -26,7 +26,7 @@ from conveyor_sdk.wire import record_pb2 as conveyor__sdk_dot_wire_dot_record__p
 from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1d\x63onveyor_grpc/wire/taps.proto\x12\x13\x63onveyor.control.v1\x1a\x1e\x63onveyor_sdk/wire/record.proto\x1a\x1fgoogle/protobuf/timestamp.proto\">\n\nTapRequest\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12\x0e\n\x06stages\x18\x02 \x03(\t\x12\x0e\n\x06\x66ilter\x18\x03 \x01(\t\"f\n\rTappedRecords\x12\x32\n\x07records\x18\x01 \x03(\x0b\x32!.conveyor.control.v1.TappedRecord\x12\x0e\n\x06passed\x18\x02 \x01(\x04\x12\x11\n\tlooked_at\x18\x03 \x01(\x04\"\x83\x01\n\x0cTappedRecord\x12\r\n\x05stage\x18\x01 \x01(\t\x12\x0f\n\x07\x61ttempt\x18\x02 \x01(\r\x12&\n\x02\x61t\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12+\n\x06record\x18\x04 \x01(\x0b\x32\x1b.conveyor.service.v1.Record2T\n\x04Taps\x12L\n\x03Tap\x12\x1f.conveyor.control.v1.TapRequest\x1a\".conveyor.control.v1.TappedRecords0\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1d\x63onveyor_grpc/wire/taps.proto\x12\x13\x63onveyor.control.v1\x1a\x1e\x63onveyor_sdk/wire/record.proto\x1a\x1fgoogle/protobuf/timestamp.proto\">\n\nTapRequest\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12\x0e\n\x06stages\x18\x02 \x03(\t\x12\x0e\n\x06\x66ilter\x18\x03 \x01(\t\"f\n\rTappedRecords\x12\x32\n\x07records\x18\x01 \x03(\x0b\x32!.conveyor.control.v1.TappedRecord\x12\x0e\n\x06passed\x18\x02 \x01(\x04\x12\x11\n\tlooked_at\x18\x03 \x01(\x04\"\xa6\x01\n\x0cTappedRecord\x12\r\n\x05stage\x18\x01 \x01(\t\x12\x0f\n\x07\x61ttempt\x18\x02 \x01(\r\x12&\n\x02\x61t\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12+\n\x06record\x18\x04 \x01(\x0b\x32\x1b.conveyor.service.v1.Record\x12\x11\n\tpartition\x18\x05 \x01(\t\x12\x0e\n\x06offset\x18\x06 \x01(\x04\x32T\n\x04Taps\x12L\n\x03Tap\x12\x1f.conveyor.control.v1.TapRequest\x1a\".conveyor.control.v1.TappedRecords0\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -38,7 +38,7 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_TAPPEDRECORDS']._serialized_start=183
   _globals['_TAPPEDRECORDS']._serialized_end=285
   _globals['_TAPPEDRECORD']._serialized_start=288
-  _globals['_TAPPEDRECORD']._serialized_end=419
-  _globals['_TAPS']._serialized_start=421
-  _globals['_TAPS']._serialized_end=505
+  _globals['_TAPPEDRECORD']._serialized_end=454
+  _globals['_TAPS']._serialized_start=456
+  _globals['_TAPS']._serialized_end=540
 # @@protoc_insertion_point(module_scope)

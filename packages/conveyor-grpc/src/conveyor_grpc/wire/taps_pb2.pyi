@@ -91,9 +91,14 @@ class TappedRecord(_message.Message):
     ATTEMPT_FIELD_NUMBER: _builtins.int
     AT_FIELD_NUMBER: _builtins.int
     RECORD_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
     stage: _builtins.str
     attempt: _builtins.int
     """1 on the first delivery to the stage."""
+    partition: _builtins.str
+    """The source record that it derives from. Empty for a row of a table, and before 0.3.0."""
+    offset: _builtins.int
     @_builtins.property
     def at(self) -> _timestamp_pb2.Timestamp: ...
     @_builtins.property
@@ -105,10 +110,12 @@ class TappedRecord(_message.Message):
         attempt: _builtins.int = ...,
         at: _timestamp_pb2.Timestamp | None = ...,
         record: _record_pb2.Record | None = ...,
+        partition: _builtins.str = ...,
+        offset: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "record", b"record"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "attempt", b"attempt", "record", b"record", "stage", b"stage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "attempt", b"attempt", "offset", b"offset", "partition", b"partition", "record", b"record", "stage", b"stage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import re
 from collections.abc import Mapping
+from hashlib import sha256
 from typing import Any
 
 from conveyor_grpc.wire import dead_letters_pb2 as wire
@@ -65,7 +66,11 @@ def letter(name: str, found: wire.Letter) -> dict[str, Any]:
         "replay": found.replay,
         "detail": found.detail,
         "record": None,
+        "digest": digest(found),
+        "edit": None,
     }
+    if found.HasField("edit"):
+        data["edit"] = {"by": found.edit.by, "at": found.edit.at.ToJsonString()}
     if found.record:
         record = record_pb2.Record.FromString(found.record)
         data["record"] = {
@@ -79,6 +84,11 @@ def letter(name: str, found: wire.Letter) -> dict[str, Any]:
     else:
         data["size"], data["sha256"] = found.size, found.sha256
     return data
+
+
+def digest(found: wire.Letter) -> str:
+    """Return the SHA-256 of a dead letter's record, which identifies its version."""
+    return sha256(found.record).hexdigest()
 
 
 def record_data(record: record_pb2.Record) -> dict[str, Any]:

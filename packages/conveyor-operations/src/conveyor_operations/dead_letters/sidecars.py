@@ -35,7 +35,7 @@ T = TypeVar("T")
 Connect = Callable[[str], LeaderChannel]
 """Returns a channel to the sidecar at an address. The caller must close the channel."""
 
-_AWAY = (DeadlineError, NotReadyError, UnknownOutcomeError, UnreachableError)
+AWAY = (DeadlineError, NotReadyError, UnknownOutcomeError, UnreachableError)
 """The errors of an unavailable sidecar, including one that exits during the request."""
 _COUNTS = ("sent", "repeated", "ended", "failed", "unfit", "stray")
 
@@ -175,7 +175,7 @@ async def ask(
             try:
                 client = DeadLettersClient(channel, timeout_s=timeout_s)
                 answers.given[holder.sidecar_id] = await question(client, selection)
-            except _AWAY:
+            except AWAY:
                 answers.away.append(holder)
 
     selections = [(holder, wanted.on(holder.sidecar_id, holder.renamed)) for holder in asked]

@@ -28,6 +28,7 @@ from conveyor_sidecar.core.effects import (
     PushReturned,
     SendLaneMessage,
 )
+from conveyor_sidecar.core.journal.journal import Journal
 from conveyor_sidecar.core.messages import LaneMessage
 from conveyor_sidecar.core.options import EngineOptions, RandomSource
 from conveyor_sidecar.core.source.partition import ResumePoint
@@ -86,6 +87,7 @@ class EngineContext:
         self.edges: dict[tuple[str, str], EdgeAccount] = {}
         self.processes: dict[str, Process] = {}
         self.suspects = Suspects()
+        self.journal = Journal(options.journal_bytes)
         self.numbers = count(1)
         self.lane_numbers = count(1)
         self.callers: dict[int, Caller] = {}

@@ -38,6 +38,8 @@ from conveyor_sidecar.core.effects import Drained, Effect, PositionCommit
 from conveyor_sidecar.core.event_time.watermark_rounds import WatermarkRounds
 from conveyor_sidecar.core.events import Event, ServiceUp
 from conveyor_sidecar.core.fast_path import FastPath
+from conveyor_sidecar.core.journal.journal import ids_of
+from conveyor_sidecar.core.journal.search import Query, ReaderPosition, Snapshot
 from conveyor_sidecar.core.lanes.lane_acceptor import LaneAcceptor
 from conveyor_sidecar.core.lanes.links import Links
 from conveyor_sidecar.core.lanes.mark_barrier import Barrier
@@ -164,6 +166,24 @@ class Engine:
             open=self._open_records(),
             backlogs=self._backlogs(),
         )
+
+    def snapshot(self, query: Query) -> Snapshot:
+        """Return the journal and the records in flight of the pipeline that a query names."""
+        key = query.pipeline, query.incarnation
+        found = Snapshot(query, self._context.journal.entries(*key))
+        for part in self._parts():
+            if part.journal.key != key:
+                continue
+            names = part.journal.names
+            held = [*part.out_edges.held(), *self._letters.held(part.key)]
+            if isinstance(part, Runner):
+                held += [(state, "", ids_of(frame)) for state, frame in part.calls.held()]
+            elif names.stage == query.source and (one := part.partitions.get(query.partition)):
+                found.reader = ReaderPosition(
+                    one.term, one.origin.term, one.low_ordinal, one.next_ordinal, one.stable_offsets
+                )
+            found.held += [(names, *records) for records in held]
+        return found
 
     def service_in_use(self, service_id: str) -> bool:
         """Return whether a service has calls in flight or outputs still retained here."""

@@ -55,6 +55,7 @@ class EngineOptions:
         call_grace_ms: How long after its deadline a call is cancelled.
         first_call_records: The number of records in the first call to a service; see `call_pace`.
         fast_path: Whether a single record is forwarded before the bookkeeping; see `fast_path`.
+        journal_bytes: The memory for the recent outcomes of records; see `journal`.
     """
 
     sidecar_id: str
@@ -85,3 +86,4 @@ class EngineOptions:
     call_grace_ms: int = 250
     first_call_records: int = 1
     fast_path: bool = True
+    journal_bytes: int = 16 * 1024 * 1024

@@ -291,6 +291,7 @@ class Pipeline:
         instances: The instances of the local stages and of their adjacent stages.
         partitions: The source partitions that are read here.
         is_exactly_once: Whether its manifest requests exactly-once delivery.
+        incarnation: Changes when the pipeline is deleted and applied again.
     """
 
     name: str
@@ -300,6 +301,7 @@ class Pipeline:
     instances: tuple[Instance, ...]
     partitions: tuple[SourcePartition, ...] = ()
     is_exactly_once: bool = False
+    incarnation: int = 0
 
     def continues(self, older: Pipeline) -> bool:
         """Return whether records in flight under an older version can continue in this one.

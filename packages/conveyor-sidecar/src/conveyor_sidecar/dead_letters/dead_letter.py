@@ -7,7 +7,7 @@ Each pipeline has a directory of segment files:
 
 entry   = length u32 | crc32 u32 | header_length u32 | header | record   (little endian)
 length  = bytes after the crc; crc = zlib.crc32 of the same bytes
-header  = one JSON object, UTF-8 (the fields of DeadLetter except record)
+header  = one JSON object, UTF-8 (the fields of DeadLetter except record; bytes in base64)
 record  = the serialized conveyor.service.v1.Record as received; empty for a tombstone
 ```
 
@@ -17,6 +17,7 @@ segment's tail is not repaired: the reader reports it and continues with the nex
 
 from __future__ import annotations
 
+import base64
 import json
 import struct
 import zlib
@@ -43,6 +44,9 @@ class DeadLetter:
 
     `rows` is the number of rows that the dead letter counts as, which is above 1 only for a table.
     `row` is set for a row that was separated from a table, and is its index there.
+
+    If an operator has edited the record, `unedited` is the original, and `edited_by` and
+    `edited_at_ms` describe the latest edit.
     """
 
     pipeline: str
@@ -67,6 +71,9 @@ class DeadLetter:
     incarnation: int | None = None
     rows: int = 1
     row: int | None = None
+    unedited: bytes = field(default=b"", repr=False)
+    edited_by: str = ""
+    edited_at_ms: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,6 +95,10 @@ def encode_entry(letter: DeadLetter) -> bytes:
         del header["rows"]
     if letter.row is None:
         del header["row"]
+    if letter.unedited:
+        header["unedited"] = base64.b64encode(letter.unedited).decode()
+    else:
+        del header["unedited"], header["edited_by"], header["edited_at_ms"]
     text = json.dumps(header, separators=(",", ":"), ensure_ascii=False).encode()
     body = len(text).to_bytes(4, "little") + text + record
     return _PREFIX.pack(len(body), zlib.crc32(body)) + body
@@ -156,6 +167,8 @@ def _decode(body: bytes) -> DeadLetter:
     header: dict[str, Any] = json.loads(body[4 : 4 + header_length])
     known = {item.name for item in fields(DeadLetter)}
     values = {key: value for key, value in header.items() if key in known}
+    if "unedited" in values:
+        values["unedited"] = base64.b64decode(values["unedited"])
     return DeadLetter(**values, record=body[4 + header_length :])
 
 

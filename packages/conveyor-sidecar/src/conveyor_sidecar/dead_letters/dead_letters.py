@@ -57,8 +57,8 @@ class DeadLetters:
         self._table = table
         self._tasks = OwnedTasks()
         self.store = DeadLetterStore(directory, clock)
-        self.writer = DeadLetterWriter(self.store, table, post)
         self.redelivery_requests = RedeliveryRequests(table, post)
+        self.writer = DeadLetterWriter(self.store, table, post, self.redelivery_requests)
         self._service = DeadLettersServicer(
             self.store,
             table,

@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import IO
 
 from conveyor_sidecar.dead_letters.dead_letter import count_entries, segment_name, segments
+from conveyor_sidecar.dead_letters.edits import Edits
 from conveyor_sidecar.dead_letters.marks import Marks
 from conveyor_sidecar.dead_letters.table_letters import RowLetters, TableSizes
 from conveyor_sidecar.identity import sync_directory
@@ -37,6 +38,7 @@ class DeadLetterLog:
     Attributes:
         next_number: The number of the next dead letter.
         marks: Which dead letters were removed or redriven.
+        edits: The dead letters that an operator has edited.
         tables: The numbers of rows of the dead letters that are tables.
         row_letters: The recent dead letters that are rows of tables.
     """
@@ -60,6 +62,8 @@ class DeadLetterLog:
         self.marks = Marks(directory / "marks", self._first)
         self.tables = TableSizes(directory / "rows", range(self._first, self.next_number))
         self.row_letters = RowLetters()
+        self.edits = Edits(directory)
+        self.edits.prune(self.has)
         self._keep = directory / "keep"
         self._keep_ms = _number(self._keep)
 
@@ -78,8 +82,8 @@ class DeadLetterLog:
 
     @property
     def bytes_kept(self) -> int:
-        """The total size of the segments."""
-        return sum(self._sizes.values())
+        """The total size of the segments and edits."""
+        return sum(self._sizes.values()) + sum(self.edits.sizes.values())
 
     @property
     def segments(self) -> list[Path]:
@@ -120,6 +124,7 @@ class DeadLetterLog:
         # Free space first, because writing a mark needs some and the disk may be full.
         self._unlink([self._path(first) for first in empty])
         self.marks.remove(number for number in wanted if self._first <= number < self.next_number)
+        self.edits.prune(self.has)
 
     def append(self, blob: bytes, count: int, now_ms: int) -> None:
         """Append and fsync. On failure, abandon the segment at its last good length."""
@@ -165,6 +170,7 @@ class DeadLetterLog:
         sync_directory(self._directory)
         self.marks.forget(self._first)
         self.tables.forget(self._first)
+        self.edits.prune(self.has)
 
     def _remember(self, keep_ms: int) -> None:
         fresh = self._keep.with_suffix(".new")

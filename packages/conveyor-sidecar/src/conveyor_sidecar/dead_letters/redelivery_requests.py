@@ -17,12 +17,13 @@ from conveyor_grpc.errors import BusyError, InvalidRequestError, NotReadyError
 from conveyor_grpc.wire import dead_letters_pb2 as wire
 from conveyor_sdk.carrier import record_field
 from conveyor_sdk.carrier.columns import write_u32, write_u64
-from conveyor_sdk.carrier.frame import RECORD_BYTES_MAX, from_records
+from conveyor_sdk.carrier.frame import RECORD_BYTES_MAX, Frame, from_records
 from conveyor_sdk.carrier.lineage import Origin
 from conveyor_sidecar.core.effects import Redelivered
 from conveyor_sidecar.core.events import Event, Redeliver
 from conveyor_sidecar.core.redrive_ids import wrapped
 from conveyor_sidecar.core.stage.bad_rows import table_rows
+from conveyor_sidecar.dead_letters.dead_letter import DeadLetter
 from conveyor_sidecar.routing.routing_table import RoutingTable
 
 ORIGIN_STAGE = "dead-letters"
@@ -43,6 +44,10 @@ class _Return(NamedTuple):
 class _Open(NamedTuple):
     ended: asyncio.Future[str]
     size: int
+    edited: wire.RedeliverRequest | None
+    """The request, if its record has been edited."""
+    origin: Origin
+    offset: int
 
 
 class RedeliveryRequests:
@@ -85,20 +90,43 @@ class RedeliveryRequests:
         self._bytes -= found.size
         found.ended.set_result(effect.reason)
 
+    def with_originals(self, frame: Frame, letters: list[DeadLetter]) -> list[DeadLetter]:
+        """Add the original record to each of a frame's dead letters that is a failed edit."""
+        edits = {(one.origin, one.offset): one.edited for one in self._open.values() if one.edited}
+        letters = list(letters)
+        for place, index in enumerate(frame.origin_indexes if edits else ()):
+            letter = letters[place]
+            request = edits.get((frame.origins[index], letter.ordinal))
+            if request is not None and request.record == letter.record:
+                letters[place] = replace(
+                    letter,
+                    unedited=request.unedited_record,
+                    edited_by=request.edit.by,
+                    edited_at_ms=request.edit.at.ToMilliseconds(),
+                )
+        return letters
+
     def _begin(self, letter: _Return, request: wire.RedeliverRequest) -> _Open:
         if letter.pipeline not in self._table.routes.table.pipelines:
             raise NotReadyError(f"this sidecar runs no stage of {letter.pipeline}")
-        size = len(request.record)
+        size = len(request.record) + len(request.unedited_record)
         if len(self._open) >= RETURNS_MAX or self._bytes + size > RETURNS_BYTES_MAX:
             raise BusyError(
                 f"cannot accept another redriven record: {len(self._open)} ({self._bytes} bytes) "
                 "are already in flight on this sidecar; retry when they are acknowledged"
             )
-        found = self._open[letter] = _Open(asyncio.get_running_loop().create_future(), size)
         self._bytes += size
         number = next(self._numbers)
         self._by_number[number] = letter
-        self._post(self._event(number, request))
+        event = self._event(number, request)
+        found = self._open[letter] = _Open(
+            asyncio.get_running_loop().create_future(),
+            size,
+            request if request.unedited_record else None,
+            event.frame.origins[0],
+            event.frame.offsets[0],
+        )
+        self._post(event)
         return found
 
     def _event(self, number: int, request: wire.RedeliverRequest) -> Redeliver:

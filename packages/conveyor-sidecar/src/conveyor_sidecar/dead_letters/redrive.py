@@ -188,6 +188,9 @@ class Redrive:
             traceparent=letter.traceparent,
             original=_original_id(letter) if stage == letter.stage else None,
         )
+        if letter.unedited:
+            request.unedited_record, request.edit.by = letter.unedited, letter.edited_by
+            request.edit.at.FromMilliseconds(letter.edited_at_ms)
         attempt, questions, reason = 0, 0, ""
         delays = backoff_delays(_PAUSE_MIN_S, _PAUSE_MAX_S)
         while attempt < ATTEMPTS:
@@ -246,7 +249,8 @@ def _rows(letters: Iterable[KeptLetter]) -> int:
 
 
 def _places(kept: KeptLetter) -> int:
-    return min(1 + len(kept.letter.record) // PLACE_BYTES, UNDER_WAY_MAX)
+    size = len(kept.letter.record) + len(kept.letter.unedited)
+    return min(1 + size // PLACE_BYTES, UNDER_WAY_MAX)
 
 
 def _fingerprints(kept: KeptLetter) -> tuple[bytes, ...]:

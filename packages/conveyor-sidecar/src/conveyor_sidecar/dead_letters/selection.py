@@ -10,11 +10,11 @@ from google.protobuf.message import DecodeError
 from conveyor_grpc.errors import InvalidRequestError
 from conveyor_grpc.wire import dead_letters_pb2 as wire
 from conveyor_registry.model import PredicateError, parse_predicate
+from conveyor_registry.model.table_edges import PER_ROW
 from conveyor_sdk.wire import record_pb2
 from conveyor_sidecar.dead_letters.dead_letter import Damage, DeadLetter
 from conveyor_sidecar.dead_letters.groups import group_of
 from conveyor_sidecar.dead_letters.store import DeadLetterStore, KeptLetter
-from conveyor_sidecar.routing.table_outputs import PER_ROW
 
 
 class Selection:
@@ -33,6 +33,8 @@ class Selection:
         self._group = asked.group
         self._numbers = frozenset(asked.numbers)
         self._below = asked.below if asked.HasField("below") else None
+        if self._numbers and self._below is None:
+            self._below = max(self._numbers) + 1  # Later pages need not be read.
         try:
             self._predicate = parse_predicate(asked.filter) if asked.filter else None
         except PredicateError as error:

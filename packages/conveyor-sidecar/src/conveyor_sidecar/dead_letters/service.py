@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Callable, Collection, Iterator
 from contextlib import contextmanager
+from hashlib import sha256
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
-from conveyor_grpc.errors import ConflictError, InvalidRequestError, RefusedError
+from conveyor_grpc.errors import ConflictError, InvalidRequestError, NotFoundError, RefusedError
 from conveyor_grpc.interceptors import Context
 from conveyor_grpc.wire import dead_letters_pb2 as wire
 from conveyor_grpc.wire.dead_letters_pb2_grpc import DeadLettersServicer as _Servicer
+from conveyor_sidecar.audit_log import CallAudit
+from conveyor_sidecar.dead_letters.dead_letter import DeadLetter
+from conveyor_sidecar.dead_letters.edits import edited
 from conveyor_sidecar.dead_letters.groups import group_of
 from conveyor_sidecar.dead_letters.redelivery_requests import RedeliveryRequests
 from conveyor_sidecar.dead_letters.redrive import Redrive, Release
@@ -87,7 +92,7 @@ class DeadLettersServicer(_Servicer):
         with _from_disk():
             async for page, _ in Selection(request.selection).of(self._store, request.from_number):
                 for kept in page:
-                    message = _message(kept)
+                    message = _message(kept, original=request.original)
                     size += message.ByteSize()
                     full = size > PAGE_BYTES or len(response.letters) == request.letters_max > 0
                     if response.letters and full:
@@ -110,6 +115,31 @@ class DeadLettersServicer(_Servicer):
                 response.dropped += sum([kept.letter.rows for kept in page])
             await self._store.remove(selection.pipeline, numbers)
         return response
+
+    async def Edit(  # noqa: N802
+        self, request: wire.EditLetterRequest, context: Context
+    ) -> wire.EditLetterResponse:
+        """Replace the record of a dead letter, unless it has changed or may be in flight."""
+        audit, pipeline = CallAudit("Edit", context), request.pipeline
+        name = f"dead letter {request.number}@{self._sidecar_id} of {pipeline:.200}"
+
+        def change(kept: KeptLetter) -> DeadLetter:
+            if kept.replay:
+                raise RefusedError(
+                    f"an unfinished redrive may have delivered {name}, so an edit could be ignored "
+                    "as a duplicate; redrive it, and edit the new dead letter if it fails again"
+                )
+            return edited(kept.letter, request, audit.who, time.time_ns() // 1_000_000)
+
+        digests = f"sha256 {request.expected_sha256:.64} to {sha256(request.record).hexdigest()}"
+        with audit.recorded("edit", f"{name} from {digests}"), _from_disk():
+            # The store works in order, so a redrive that starts after this check reads the edit.
+            self._require_quiet(pipeline)
+            limits = self._table.routes.dead_letters.get(pipeline)
+            kept = await self._store.edit(pipeline, request.number, change, limits=limits)
+            if kept is None:
+                raise NotFoundError(f"{name} does not exist; it may have been redriven or dropped")
+        return wire.EditLetterResponse(letter=_message(kept))
 
     async def Redrive(  # noqa: N802
         self, request: wire.RedriveRequest, context: Context
@@ -182,8 +212,10 @@ def _count(groups: dict[str, wire.LetterGroup], kept: KeptLetter) -> None:
     group.last_at.CopyFrom(_timestamp(letter.at_ms))
 
 
-def _message(kept: KeptLetter) -> wire.Letter:
-    letter = kept.letter
+def _message(kept: KeptLetter, *, original: bool = False) -> wire.Letter:
+    letter, edit = kept.letter, None
+    if letter.unedited:
+        edit = wire.LetterEdit(by=letter.edited_by, at=_timestamp(letter.edited_at_ms))
     return wire.Letter(
         number=kept.number,
         pipeline=letter.pipeline,
@@ -200,7 +232,8 @@ def _message(kept: KeptLetter) -> wire.Letter:
         ordinal=letter.ordinal,
         lineage=letter.lineage,
         traceparent=letter.traceparent,
-        record=letter.record,
+        record=letter.unedited if original and edit else letter.record,
+        edit=edit,
         size=letter.size,
         sha256=letter.sha256,
         replay=kept.replay,

@@ -102,6 +102,40 @@ class DeadLetterStore:
         """
         await self._do(lambda: self._on_log(pipeline, lambda log: log.remove(numbers)))
 
+    async def edit(
+        self,
+        pipeline: str,
+        number: int,
+        change: Callable[[KeptLetter], DeadLetter],
+        *,
+        limits: DeadLetterLimits | None = None,
+    ) -> KeptLetter | None:
+        """Atomically replace a dead letter by `change` of it. Return None if it does not exist.
+
+        Edits have a size limit of their own, so that a full store can be repaired and redriven.
+
+        Raises:
+            DeadLetterError: A disk operation failed, or the edits have reached the limit.
+        """
+        result, bytes_max = None, (limits or DeadLetterLimits()).bytes_max
+
+        def work(log: DeadLetterLog) -> None:
+            nonlocal result
+            _, kept = next(_kept(log, number), (0, None))
+            if not isinstance(kept, KeptLetter) or kept.number != number:
+                return
+            result = KeptLetter(number, change(kept))
+            entry = encode_entry(result.letter)
+            if sum({**log.edits.sizes, number: len(entry)}.values()) > bytes_max:
+                raise DeadLettersFullError(
+                    f"the edited dead letters of pipeline {pipeline} would exceed {bytes_max} "
+                    "bytes; redrive some of them, or raise deadLetters.bytes"
+                )
+            log.edits.put(number, entry)
+
+        await self._do(lambda: self._on_log(pipeline, work))
+        return result
+
     async def follow_clock(self) -> None:
         """Detect a jump of the wall clock, and adjust the dates so that ages are preserved.
 
@@ -294,7 +328,7 @@ def _page(
             return page, number
         page.append(found)
         if isinstance(found, KeptLetter):
-            size += len(found.letter.record) + len(found.letter.detail)
+            size += len(found.letter.record) + len(found.letter.unedited) + len(found.letter.detail)
     return page, None
 
 
@@ -307,4 +341,5 @@ def _kept(log: DeadLetterLog, first: int) -> Iterator[tuple[int, KeptLetter | Da
         if isinstance(found, Damage):
             yield number, found
         elif number not in log.marks.gone:
-            yield number, KeptLetter(number, found, log.marks.replays.get(number, ""))
+            letter = log.edits.applied(number, found)
+            yield number, KeptLetter(number, letter, log.marks.replays.get(number, ""))

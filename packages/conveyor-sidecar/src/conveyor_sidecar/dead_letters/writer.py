@@ -27,6 +27,7 @@ from conveyor_sidecar.core.events import (
 )
 from conveyor_sidecar.core.redrive_ids import unwrapped
 from conveyor_sidecar.dead_letters import DeadLetter, DeadLetterStore
+from conveyor_sidecar.dead_letters.redelivery_requests import RedeliveryRequests
 from conveyor_sidecar.errors import DeadLetterError
 from conveyor_sidecar.owned_tasks import OwnedTasks
 from conveyor_sidecar.routing.routing_table import RoutingTable
@@ -44,11 +45,16 @@ class DeadLetterWriter:
     """
 
     def __init__(
-        self, store: DeadLetterStore, table: RoutingTable, post: Callable[[Event], None]
+        self,
+        store: DeadLetterStore,
+        table: RoutingTable,
+        post: Callable[[Event], None],
+        redriven: RedeliveryRequests | None = None,
     ) -> None:
         self._store = store
         self._table = table
         self._post = post
+        self._redriven = redriven
         self._tasks = OwnedTasks()
         self._report = _Report()
         self.problems: dict[tuple[str, str], str] = {}
@@ -68,6 +74,8 @@ class DeadLetterWriter:
         facts = self._table.routes.stages.get((pipeline, effect.instance.stage))
         incarnation = facts.incarnation if facts is not None and effect.keeps_ids else None
         letters = letters_of(effect, time.time_ns() // 1_000_000, incarnation)
+        if self._redriven is not None:
+            letters = self._redriven.with_originals(effect.frame, letters)
         if facts is not None and facts.identity:  # `Selection` maps it to the current ID.
             letters = [replace(letter, stage=facts.identity) for letter in letters]
         try:
@@ -108,8 +116,11 @@ class _Report:
 
 
 def _warn(place: tuple[str, str], count: int, why: str) -> None:
+    fields = {"pipeline": place[0], "stage": place[1]}
     noun = "record was dead-lettered" if count == 1 else "records were dead-lettered"
-    logger.warning("%d %s at stage %s of %s: %s", count, noun, place[1], place[0], why)
+    logger.warning(
+        "%d %s at stage %s of %s: %s", count, noun, place[1], place[0], why, extra=fields
+    )
 
 
 def _kind_of(tombstone: Oversize | None, failure: Failure | None) -> str:

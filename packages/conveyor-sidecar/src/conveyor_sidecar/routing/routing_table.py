@@ -248,6 +248,7 @@ def _part(
             instances=tuple(_instance(item) for item in entry.instances),
             partitions=_partitions(entry, sidecar_id),
             is_exactly_once=pipeline.delivery is model.Delivery.EXACTLY_ONCE,
+            incarnation=entry.incarnation,
         ),
         services=_local_services(entry, sidecar_id, pipeline, documents, before),
         stages=facts,

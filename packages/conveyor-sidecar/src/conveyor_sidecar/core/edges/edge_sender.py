@@ -15,7 +15,7 @@ wait until that key's earlier records are acknowledged by their original consume
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Protocol
 
@@ -33,6 +33,7 @@ from conveyor_sidecar.core.edges.overflow import Overflow
 from conveyor_sidecar.core.edges.rebalance_gate import RebalanceGate
 from conveyor_sidecar.core.edges.recall import Recall
 from conveyor_sidecar.core.edges.slow_consumer_policy import SlowConsumerPolicy
+from conveyor_sidecar.core.journal.journal import Ids, ids_of
 from conveyor_sidecar.core.lanes.ack_tracking import TrackedFrame, merge_tracked, split_tracked
 from conveyor_sidecar.core.lanes.deduplication import REPLAYS_MAX
 from conveyor_sidecar.core.lanes.lane import MARKS_MS, LaneName, LaneProducer
@@ -288,6 +289,16 @@ class EdgeSender:
             if lane.retained:
                 oldest = next(iter(lane.retained.values())).since_ms
                 backlog.add(lane.open_rows, oldest)
+
+    def held(self) -> Iterator[tuple[str, Ids]]:
+        """Yield the state and the IDs of the unacknowledged records."""
+        for queue in self._queues.values():
+            yield from (("on-edge", ids_of(one.frame)) for one in queue.tracked_frames)
+        if self._overflow is not None:
+            yield from self._overflow.held()
+        for lane in self.lanes.values():
+            sent = [one for one in lane.retained.values() if not one.ended]
+            yield from (("unacknowledged", ids_of(one.frame)) for one in sent)
 
     def account_waiting(self) -> None:
         """Add the time spent waiting for credit to the stage's counter."""

@@ -8,10 +8,11 @@ counted.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Protocol
 
+from conveyor_sdk.carrier.edge_selection import select_for_edges
 from conveyor_sdk.carrier.frame import Frame
 from conveyor_sdk.carrier.lineage import Origin
 from conveyor_sdk.carrier.progress import CommitMark
@@ -22,11 +23,12 @@ from conveyor_sidecar.core.edges.order import in_order
 from conveyor_sidecar.core.edges.overflow import Overflow
 from conveyor_sidecar.core.edges.slow_consumer_policy import SlowConsumerPolicy
 from conveyor_sidecar.core.events import Failure, FailureKind, Outputs
+from conveyor_sidecar.core.journal.journal import Ids, Routing, ids_of
 from conveyor_sidecar.core.lanes.ack_tracking import TrackedFrame
 from conveyor_sidecar.core.lanes.lane import LaneProducer
 from conveyor_sidecar.core.lanes.mark_barrier import Barrier
 from conveyor_sidecar.core.stage.dead_letters import DeadLetterOwner, PendingDeadLetters
-from conveyor_sidecar.core.table import Edge, Order, Pipeline, Slow
+from conveyor_sidecar.core.table import Order, Pipeline, Slow
 
 
 class OutEdgeOwner(DeadLetterOwner, Protocol):
@@ -137,6 +139,16 @@ class OutEdges:
             place = self._owner.key.pipeline, sender.edge.name
             sender.count_into(backlogs.setdefault(place, Backlog()))
 
+    def held(self) -> Iterator[tuple[str, str, Ids]]:
+        """Yield the state, the consumer and the IDs of the unacknowledged records."""
+        for sender in self._senders:
+            yield from ((state, sender.edge.consumer, ids) for state, ids in sender.held())
+
+    def to_all(self, frame: Frame) -> Routing:
+        """Return the routing of records that every edge has selected."""
+        ids = ids_of(frame)
+        return ids, [(consumer, ids) for consumer in self.consumers]
+
     def account_waiting(self) -> None:
         """Add the time spent waiting for credit to the stage's counter."""
         for sender in self._senders:
@@ -157,14 +169,21 @@ class OutEdges:
         for sender in self._senders:
             sender.send_barrier(barrier)
 
-    def send(self, tracked: TrackedFrame, frame: Frame, outputs: Outputs) -> None:
-        """Send the outputs that a call produced from `tracked`."""
+    def send(self, tracked: TrackedFrame, frame: Frame, outputs: Outputs) -> Routing | None:
+        """Send the outputs that a call produced from `tracked`; see `spread`."""
         if outputs.traceparent:
             frame = replace(frame, traceparent=outputs.traceparent)
-        self.spread(tracked, with_key_hashes(frame, outputs.key_hashes), list(outputs.routes))
+        return self.spread(
+            tracked, with_key_hashes(frame, outputs.key_hashes), list(outputs.routes)
+        )
 
-    def spread(self, tracked: TrackedFrame, frame: Frame, routes: list[str]) -> None:
-        """Send new records, derived from `tracked`, to every edge that selects them."""
+    def spread(self, tracked: TrackedFrame, frame: Frame, routes: list[str]) -> Routing | None:
+        """Send new records, derived from `tracked`, to every edge that selects them.
+
+        Returns:
+            Where they went, or None if every edge has selected all of them.
+        """
+        count = frame.count
         limit = self._context.options.record_bytes_max
         if len(frame.body) > limit and max(frame.lengths) > limit:
             lengths = frame.lengths
@@ -172,7 +191,7 @@ class OutEdges:
             self._refuse_large(tracked, frame.select(large), limit)
             fitting = [place for place, length in enumerate(lengths) if length <= limit]
             if not fitting:
-                return
+                return self.to_all(frame.select(()))
             frame = frame.select(fitting)
             routes = [routes[place] for place in fitting] if routes else routes
         senders = self._senders
@@ -180,8 +199,12 @@ class OutEdges:
         if len(senders) != 1 or senders[0].edge.condition is not None or routes:
             taken = select_for_edges(frame, routes, [sender.edge for sender in senders])
         reached: set[int] | None = set()
+        parts: dict[int, Ids] = {}
         for number, places in taken:
-            part = frame if places is None else frame.select(places)
+            part = frame
+            if places is not None:
+                part = frame.select(places)
+                parts[number] = ids_of(part)
             order = self._senders[number].edge.order
             if part.key_hashes_column or order is not Order.NONE:
                 part = in_order(part, order)
@@ -191,6 +214,10 @@ class OutEdges:
                 reached = None if places is None else reached.union(places)
         if reached is not None:
             self._counters.unrouted += frame.rows - frame.rows_at(reached)
+        if not parts and len(taken) == len(senders) and frame.count == count:
+            return None
+        ids = ids_of(frame)
+        return ids, [(senders[number].edge.consumer, parts.get(number, ids)) for number, _ in taken]
 
     def _refuse_large(self, tracked: TrackedFrame, frame: Frame, limit: int) -> None:
         failures = tuple(
@@ -202,37 +229,6 @@ class OutEdges:
             ]
         )
         self._letters.add(self._owner, tracked.fork(frame, tracked.attempt), failures)
-
-
-def select_for_edges(
-    frame: Frame, routes: Sequence[str], edges: Sequence[Edge]
-) -> list[tuple[int, Sequence[int] | None]]:
-    """Determine which records of a frame each edge selects.
-
-    Args:
-        frame: The records.
-        routes: Either empty, or the target stage of each record, where "" means every matching
-            edge.
-        edges: The outgoing edges.
-
-    Returns:
-        For each edge that selects any records, its index in `edges` and the records' indexes, or
-            None for all of them.
-    """
-    taken: list[tuple[int, Sequence[int] | None]] = []
-    for number, edge in enumerate(edges):
-        condition = edge.condition
-        if condition is None and not routes:
-            taken.append((number, None))
-            continue
-        places: Sequence[int] = range(frame.count) if condition is None else condition(frame)
-        if routes:
-            places = [place for place in places if routes[place] in ("", edge.consumer)]
-        if len(places) == frame.count:
-            taken.append((number, None))
-        elif places:
-            taken.append((number, places))
-    return taken
 
 
 def with_key_hashes(frame: Frame, column: bytes) -> Frame:

@@ -11,6 +11,7 @@ logs that once and retries.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from itertools import islice
 
 from conveyor_sdk.carrier.frame import Frame
@@ -20,6 +21,7 @@ from conveyor_sidecar.core.context import EngineContext
 from conveyor_sidecar.core.edges.edge_queue import EdgeQueue, EdgeQueues
 from conveyor_sidecar.core.effects import ForgetSpilled, ReadSpilled, SpillFrame
 from conveyor_sidecar.core.events import FrameSpilled, SpilledRead, SpillFailed
+from conveyor_sidecar.core.journal.journal import Ids, ids_of
 from conveyor_sidecar.core.lanes.ack_tracking import TrackedFrame, merge_tracked
 from conveyor_sidecar.core.table import Edge, InstanceKey
 from conveyor_sidecar.core.timers import Timer
@@ -35,6 +37,7 @@ class _Spilled:
 
     Attributes:
         tracked: Its records; the frame is empty while they are only on disk.
+        ids: Their IDs, which stay in memory.
         records: The number of records.
         rows: The number of their rows.
         size: The size of their bodies.
@@ -42,10 +45,11 @@ class _Spilled:
         asked: Whether a read has been requested.
     """
 
-    __slots__ = ("asked", "here", "records", "rows", "size", "tracked")
+    __slots__ = ("asked", "here", "ids", "records", "rows", "size", "tracked")
 
     def __init__(self, tracked: TrackedFrame) -> None:
         self.tracked = tracked
+        self.ids = ids_of(tracked.frame)
         self.records = tracked.frame.count
         self.rows = tracked.frame.rows
         self.size = len(tracked.frame.body)
@@ -100,6 +104,11 @@ class Overflow:
         if self._spilled:
             oldest = next(iter(self._spilled.values())).tracked.since_ms
             backlog.add(sum([one.rows for one in self._spilled.values()]), oldest)
+
+    def held(self) -> Iterator[tuple[str, Ids]]:
+        """Yield the state and the IDs of the waiting records."""
+        yield from (("on-edge", ids_of(one.frame)) for one in self._new.tracked_frames)
+        yield from (("spilled", one.ids) for one in self._spilled.values())
 
     def add(self, tracked: TrackedFrame) -> None:
         """Add records at the end."""

@@ -82,6 +82,8 @@ class SlowConsumerPolicy:
         if self._edge.slow is Slow.DROP:
             self._context.counters(self._owner.key).dropped += tracked.frame.rows
             tracked.report(unknown=True)
+            now_ms, consumer = self._context.now_ms, self._edge.consumer
+            self._owner.journal.add(now_ms, "dropped", tracked.frame, about=consumer)
             return
         reason = f"stage {self._edge.consumer!r} did not accept the record in time"
         failures = tuple([Failure(place, FailureKind.BUSY, reason) for place in range(count)])

@@ -125,6 +125,17 @@ def number_record(event: SourceBatchRead, origin: Origin, first: int, stable: bo
     )
 
 
+def with_tombstones(batch: Batch) -> Frame:
+    """Return a frame without a body that has the IDs of a batch's records and tombstones."""
+    offsets = sorted([*batch.frame.offsets, *(one.ordinal for one, _ in batch.named)])
+    return ids_only(batch.frame.origins[0], offsets)
+
+
+def ids_only(origin: Origin, offsets: Sequence[int]) -> Frame:
+    """Return a frame of empty source records."""
+    return from_records(b"", bytes(4 * len(offsets)), origin, offsets)
+
+
 def _failure_of(unsent: Oversize, origin: Origin) -> Failure:
     reason = unsent.reason or (
         f"record {unsent.ordinal} of partition {origin.partition!r} has {unsent.size} bytes, "

@@ -45,9 +45,16 @@ from conveyor_sidecar.core.events import (
     SourcePartitionFailed,
     SourceSkipped,
 )
+from conveyor_sidecar.core.journal.journal import StageJournal
 from conveyor_sidecar.core.lanes.ack_tracking import TrackedFrame
 from conveyor_sidecar.core.lanes.credit import Credit
-from conveyor_sidecar.core.source.batches import Batch, BatchRejected, number_batch, number_record
+from conveyor_sidecar.core.source.batches import (
+    Batch,
+    BatchRejected,
+    number_batch,
+    number_record,
+    with_tombstones,
+)
 from conveyor_sidecar.core.source.commits import Commits
 from conveyor_sidecar.core.source.held_tables import HeldTables
 from conveyor_sidecar.core.source.partition import InFlight, Partition, PartitionState, Reading
@@ -108,6 +115,7 @@ class Reader:
         self._letters = letters
         self._commits = commits
         self._counters = context.counters(self.key)
+        self.journal = StageJournal(context.journal, pipeline, instance.stage)
         self.out_edges = OutEdges(context, carrier, letters, self)
         self.watermark = SourceWatermark()
         self._custody = InFlight()
@@ -455,6 +463,7 @@ class Reader:
             return False
         self._failures = 0
         total = count + len(event.oversize)
+        first = partition.next_ordinal
         reading = partition.read(total, size, batch.end, event.position)
         reading.since_ms, reading.push = self._context.now_ms, event.push
         reading.event_time_us = event.event_time_us
@@ -464,9 +473,9 @@ class Reader:
         self._counters.read += total + reading.more_rows
         self.watermark.changed[partition] = None
         if has_cuts:
-            self._tables.submit(partition, batch, partial(self._send, batch, reading))
+            self._tables.submit(partition, batch, partial(self._send, batch, reading, first))
         else:
-            self._send(batch, reading)
+            self._send(batch, reading, first)
         return True
 
     def _check_cut(self, partition: Partition, batch: Batch) -> None:
@@ -479,13 +488,16 @@ class Reader:
             first, end, rows = cut or (frame.offsets[0], frame.offsets[-1] + 1, 0)
             cuts.check(first, end, rows, partition.next_ordinal)
 
-    def _send(self, batch: Batch, reading: Reading) -> None:
+    def _send(self, batch: Batch, reading: Reading, first: int) -> None:
         tracked = TrackedFrame(batch.frame, (reading,))
         for named, failure in batch.named:
             nothing = tracked.fork(batch.frame.select([]))
             self._letters.add(self, nothing, (failure,), named)
-        if batch.frame.count:
-            self.out_edges.spread(tracked, batch.frame, [])
+        frame, span = batch.frame, (first, batch.end, batch.cut)
+        routing = self.out_edges.spread(tracked, frame, []) if frame.count else None
+        if batch.named:
+            frame, routing = with_tombstones(batch), routing or self.out_edges.to_all(frame)
+        self.journal.add(self._context.now_ms, "read", frame, routing=routing, about=span)
         tracked.release()
 
     def _reading_ended(self, partition: Partition, reading: Reading, passed: int) -> None:

@@ -21,7 +21,7 @@ A table with bad rows is redelivered without them once they are stored (`bad_row
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Protocol
 
@@ -152,6 +152,15 @@ class Calls:
         """Whether no records are queued or in a call."""
         waiting = self._turns.tracked_frames or self._again or self._delayed or self._storing
         return not (waiting or self._open)
+
+    def held(self) -> Iterator[tuple[str, Frame]]:
+        """Yield the records that are queued or in a call, with their state."""
+        for state, tracked_frames in (
+            ("queued", self._turns.tracked_frames),
+            ("in-call", [call.tracked for call in self._open.values()]),
+            ("retrying", [*self._again, *self._delayed.values(), *self._storing]),
+        ):
+            yield from ((state, tracked.frame) for tracked in tracked_frames)
 
     def holds_tables_for(self, service: ServiceUp) -> bool:
         """Return whether the next call has tables, which this service does not accept."""

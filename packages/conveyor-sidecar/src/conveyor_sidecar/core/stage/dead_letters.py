@@ -6,15 +6,17 @@ eventually stops the source. A full disk therefore causes backpressure and never
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Protocol
 
 from conveyor_sdk.carrier.frame import Frame, merge_frames
 from conveyor_sidecar.core.context import EngineContext
 from conveyor_sidecar.core.effects import StoreDeadLetter
 from conveyor_sidecar.core.events import Failure, FailureKind, Oversize
+from conveyor_sidecar.core.journal.journal import Ids, StageJournal, ids_of
 from conveyor_sidecar.core.lanes.ack_tracking import PendingAck, TrackedFrame
 from conveyor_sidecar.core.lanes.record_index import index_of
+from conveyor_sidecar.core.source.batches import ids_only
 from conveyor_sidecar.core.stage.bad_rows import rows_frame, without_rows
 from conveyor_sidecar.core.stage.stored_dead_letters import StoredDeadLetters
 from conveyor_sidecar.core.table import InstanceKey
@@ -29,6 +31,7 @@ class DeadLetterOwner(Protocol):
     key: InstanceKey
     term: int
     service_id: str
+    journal: StageJournal
 
     def keeps_ids(self, frame: Frame) -> bool:
         """Return whether these records may be redriven under their original IDs.
@@ -58,7 +61,7 @@ class PendingDeadLetters:
 
     def __init__(self, context: EngineContext) -> None:
         self._context = context
-        self._letters: dict[int, tuple[StoreDeadLetter, TrackedFrame, InstanceKey]] = {}
+        self._letters: dict[int, tuple[StoreDeadLetter, TrackedFrame, DeadLetterOwner]] = {}
         self._refused: set[int] = set()
         self._said_ms: dict[InstanceKey, int] = {}
         self._stored = StoredDeadLetters()
@@ -68,12 +71,19 @@ class PendingDeadLetters:
 
     def pending(self, instance: InstanceKey) -> bool:
         """Return whether an instance has dead letters that are not on disk yet."""
-        return any(owner == instance for _, _, owner in self._letters.values())
+        return any(owner.key == instance for _, _, owner in self._letters.values())
+
+    def held(self, instance: InstanceKey) -> Iterator[tuple[str, str, Ids]]:
+        """Yield an instance's pending dead letters, in the form of `OutEdges.held`."""
+        for letter, _, owner in self._letters.values():
+            if owner.key == instance:
+                frame, consumer = _traced(letter, owner)
+                yield "storing", consumer, ids_of(frame)
 
     def refused(self, instance: InstanceKey) -> int:
         """Return how many of an instance's records have a dead letter that failed to store."""
         letters = [self._letters[letter_id] for letter_id in self._refused]
-        return sum([max(1, one.frame.rows) for one, _, owner in letters if owner == instance])
+        return sum([max(1, one.frame.rows) for one, _, owner in letters if owner.key == instance])
 
     def add(
         self,
@@ -99,7 +109,7 @@ class PendingDeadLetters:
             tombstone,
             owner.keeps_ids(tracked.frame) or any(one.row is not None for one in failures),
         )
-        self._letters[letter.letter_id] = (letter, tracked, owner.key)
+        self._letters[letter.letter_id] = (letter, tracked, owner)
         self._context.budget.bytes += _size(letter)
         self._context.emit(letter)
 
@@ -132,7 +142,9 @@ class PendingDeadLetters:
         self._refused.discard(letter_id)
         if found is None:
             return
-        letter, tracked, _ = found
+        letter, tracked, owner = found
+        frame, consumer = _traced(letter, owner)
+        owner.journal.add(self._context.now_ms, "dead-lettered", frame, about=consumer)
         records = tracked.frame.rows if letter.tombstone is None else 1
         self._context.counters(letter.instance).dead += records
         self._context.budget.bytes -= _size(letter)
@@ -187,7 +199,7 @@ class PendingDeadLetters:
         """Drop a closed instance's dead letters; upstream redelivers their records."""
         self._said_ms.pop(instance, None)
         for letter_id, (letter, _, owner) in list(self._letters.items()):
-            if owner == instance:
+            if owner.key == instance:
                 del self._letters[letter_id]
                 self._refused.discard(letter_id)
                 self._context.budget.bytes -= _size(letter)
@@ -209,6 +221,13 @@ class PendingDeadLetters:
         found = self._letters.get(letter_id)
         if found is not None:
             self._context.emit(found[0])
+
+
+def _traced(letter: StoreDeadLetter, owner: DeadLetterOwner) -> tuple[Frame, str]:
+    """Return a dead letter's records, and the consumer if an edge has dead-lettered them."""
+    if letter.tombstone is not None:
+        return ids_only(letter.frame.origins[0], [letter.tombstone.ordinal]), ""
+    return letter.frame, "" if letter.instance == owner.key else letter.instance.stage
 
 
 def _size(letter: StoreDeadLetter) -> int:

@@ -37,6 +37,7 @@ from conveyor_sidecar.core.events import (
     Outputs,
     ServiceUp,
 )
+from conveyor_sidecar.core.journal.journal import Routing, StageJournal
 from conveyor_sidecar.core.lanes.ack_tracking import PendingAck, TrackedFrame
 from conveyor_sidecar.core.lanes.deduplication import SeenRecords
 from conveyor_sidecar.core.lanes.incoming_lanes import IncomingLanes
@@ -91,6 +92,7 @@ class Runner:
         self._context = context
         self._letters = letters
         self._counters = context.counters(self.key)
+        self.journal = StageJournal(context.journal, pipeline, instance.stage)
         self.incoming_lanes = IncomingLanes(context, self)
         self.nacks = Nacks(context, self)
         self.calls = Calls(context, letters, self)
@@ -297,6 +299,9 @@ class Runner:
             if not self.end_of_input.rests:
                 self._count_ends(tracked, again.union(one.index for one in failures))
             self.calls.succeeded(written)
+            if written:
+                left = _unhandled(again, failures) if written < count else ()
+                self.journal.add(self._context.now_ms, "written", tracked.frame, without=left)
             if (part := _part(tracked, again, failures)) is not None:
                 part.release()
         if failures:
@@ -450,17 +455,36 @@ class Runner:
         self._counters.filtered += filtered
         self.calls.succeeded(handled)
         part = _part(tracked, again, failures)
+        routing = None
         if frame.count:
             self.end_of_input.gave(tracked)
             self.ticks.gave(tracked)
             if outputs.routes and any(map(is_dead_letter, set(outputs.routes))):
-                self._store_dead_outputs(part or tracked, frame, outputs.routes)
-                frame, outputs = live_outputs(frame, outputs)
-        if frame.count:
-            self.out_edges.send(part or tracked, frame, outputs)
+                routing = self._send_live_outputs(part or tracked, frame, outputs)
+            else:
+                routing = self.out_edges.send(part or tracked, frame, outputs)
+        if handled:
+            left = _unhandled(again, failures) if handled < inputs.count else ()
+            service = self.service  # If it has just gone down, "consumed" claims less.
+            keeps_state = service is None or service.transactional or self.stage.has_windows
+            self.journal.add(
+                self._context.now_ms,
+                "consumed" if keeps_state else "filtered",
+                inputs,
+                without=left,
+                outputs=frame,
+                routing=routing,
+            )
         if part is not None:
             part.release()
         return ""
+
+    def _send_live_outputs(self, parent: TrackedFrame, frame: Frame, outputs: Outputs) -> Routing:
+        """Store the outputs that are routed to the dead letters, and send the others."""
+        self._store_dead_outputs(parent, frame, outputs.routes)
+        frame, outputs = live_outputs(frame, outputs)
+        routing = self.out_edges.send(parent, frame, outputs) if frame.count else None
+        return routing or self.out_edges.to_all(frame)
 
     def _store_dead_outputs(
         self, parent: TrackedFrame, frame: Frame, routes: Sequence[str]
@@ -481,11 +505,16 @@ class Runner:
         self.calls.worked_off(tracked)
 
 
+def _unhandled(again: set[int], failures: Sequence[Failure]) -> set[int]:
+    """Return the indexes of a call's records that failed or are redelivered."""
+    return again.union([failure.index for failure in failures])
+
+
 def _handled_rows(frame: Frame, again: set[int], failures: Sequence[Failure]) -> int:
     """Return the number of a call's rows that neither failed nor are redelivered."""
     if not (again or failures):
         return frame.rows
-    return frame.rows - frame.rows_at(again.union([failure.index for failure in failures]))
+    return frame.rows - frame.rows_at(_unhandled(again, failures))
 
 
 def _passed_rows(inputs: Frame, parents: Sequence[int], outputs: Frame) -> int:
@@ -503,5 +532,5 @@ def _part(
     """Track a call's processed records separately if their frames stay open for others."""
     if not again and not failures and all(one.pending == 1 for one in tracked.acks):
         return None
-    left = again.union([failure.index for failure in failures])
+    left = _unhandled(again, failures)
     return None if len(left) == tracked.frame.count else apart(tracked, tracked.frame, left)

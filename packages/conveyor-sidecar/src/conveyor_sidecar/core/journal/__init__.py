@@ -1,0 +1,1 @@
+"""The recent outcomes of records, for `conveyor explain`. Delivery never depends on them."""
