@@ -136,6 +136,8 @@ def numbered(panels: list[Data], number: int) -> int:
 
 def query_of(name: str) -> str:
     """Return a metric's query, grouped by its main labels. Counters become rates."""
+    if name.endswith("_latency_seconds"):
+        return f"histogram_quantile(0.99, sum by (pipeline, le) (rate({name}_bucket[~])))"
     by = "pipeline, stage" if name.startswith("conveyor_stage_") else "pod"
     by = "pipeline, edge" if name.startswith("conveyor_edge_") else by
     if name.endswith("_total"):
@@ -224,6 +226,27 @@ def rendered() -> str:
     )
 
 
+def router_template() -> str:
+    """Render the chart's routers for `conveyor generate`, with placeholders for their names."""
+    from helm_python import Chart  # noqa: PLC0415 - of the group `kubernetes`
+
+    values = {
+        "ca": {"secret": "the-release-ca"},
+        "image": {"registry": REGISTRY},
+        "controller": {"enabled": False},
+        "sidecars": {"namespaces": ["the-namespace"]},
+    }
+    with Chart.load(str(CHART)) as chart:
+        found = chart.render(values, name="the-release", namespace="the-namespace")
+    texts = (found[f"conveyor/templates/{name}"] for name in TEMPLATES)
+    documents = [one for text in texts for one in yaml.safe_load_all(text) if one]
+    kept = [one for one in documents if one["kind"] != "ClusterRoleBinding"]
+    text = yaml.safe_dump_all(kept, sort_keys=False, width=400)
+    text = re.sub(r" (the-release|the-namespace)$", r' "\1"', text, flags=re.MULTILINE)
+    text = text.replace("managed-by: Helm", "managed-by: kubectl")
+    return text.replace("the-release", "@{name}").replace("the-namespace", "@{namespace}")
+
+
 def injected() -> str:
     """Return the sample with a sidecar."""
     sample = str(ROOT / "deploy" / "manifests" / "service.yaml")
@@ -250,6 +273,8 @@ def files() -> Iterator[tuple[Path, str]]:
     if importlib.util.find_spec("helm_python"):
         title = "The chart with its defaults, for `kubectl apply -n conveyor -f routers.yaml`."
         yield manifests / "routers.yaml", plain(title, rendered())
+        templates = ROOT / "packages/conveyor-cli/src/conveyor_cli/generate/templates"
+        yield templates / "routers.yaml", plain("The Helm chart's routers.", router_template())
 
 
 def main() -> int:

@@ -18,6 +18,7 @@ from typing import Any
 
 from conveyor_cli.processes import LocalCluster, LocalProcess, free_ports
 from conveyor_raft.testing.certificates import Authority
+from harness.servers.programs import conda_program
 
 PROGRAMS = ("etcd", "kube-apiserver", "kube-controller-manager", "kubectl", "helm")
 CONTROLLERS = "statefulset,deployment,replicaset,serviceaccount,clusterrole-aggregation"
@@ -33,6 +34,16 @@ def why_not() -> str:
         f"{', '.join(missing)} not on PATH; conda-forge has them in etcd, kubernetes-server,"
         " kubernetes-client and kubernetes-helm"
     )
+
+
+def fetched_path() -> str:
+    """Fetch all programs except Helm, and return a PATH that has them."""
+    programs = (
+        conda_program("etcd", "3.4.16", "etcd"),
+        conda_program("kubernetes-server", "1.34.3", "kube-apiserver"),
+        conda_program("kubernetes-client", "1.34.3", "kubectl"),
+    )
+    return os.pathsep.join([os.environ["PATH"], *(str(one.parent) for one in programs)])
 
 
 class Kubernetes:

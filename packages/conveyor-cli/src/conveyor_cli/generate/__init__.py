@@ -1,0 +1,1 @@
+"""Deployment files for systemd, Compose and Kubernetes, for `conveyor generate`."""
