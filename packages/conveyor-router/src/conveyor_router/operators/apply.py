@@ -276,14 +276,23 @@ async def _judge(candidates: Sequence[_Candidate], state: RouterState) -> None:
         ]
         its_own = [documents[key] for key in keys if key in documents]
         offers = matcher.offers(document, its_own)
-        candidate.problems.extend(model.validate(document, offers, its_own, names))
         recorded = state.pipelines.get(document.id)
+        if not _only_pauses(recorded, document):
+            candidate.problems.extend(model.validate(document, offers, its_own, names))
         if recorded is not None and recorded.deleting:
             candidate.problems.append(
                 model.Problem.error(
                     (), f"pipeline {document.id} is being deleted; apply it again when it is gone"
                 )
             )
+
+
+def _only_pauses(recorded: PipelineRecord | None, document: model.Pipeline) -> bool:
+    """Return whether this is a pause, which must work while services are unavailable."""
+    if recorded is None or document.enabled:
+        return False
+    stored = parsed_pipeline(recorded.manifest).plain()["spec"]
+    return bool(document.plain()["spec"] == {**stored, "enabled": False})
 
 
 def _judge_changes(
