@@ -18,6 +18,17 @@ from conveyor_raft.cli.lazy_group import LazyGroup
 COMMANDS: dict[str, tuple[str, str]] = {
     "new": ("new", "Create an example project, with Python services or with connectors."),
     "dev": ("dev", "Run a project on this machine, and reload it when files change."),
+    "run": ("run", "Run a project in production on this machine, as a service or a scheduled job."),
+    "serve": ("serve", "Serve a project's Python file or package, without a router or a sidecar."),
+    "generate": (
+        "generate",
+        "Write the files that deploy a project with systemd, Compose or Kubernetes.",
+    ),
+    "migrate": (
+        "migrate",
+        "Move a project's positions and state from `conveyor dev` to a deployment.",
+    ),
+    "prepare": ("prepare", "Prepare a generated deployment to start the release in DIRECTORY."),
     "connectors": ("connectors", "List and describe connectors, and test their connections."),
     "plan": ("plan", "Preview what an apply would change, start, stop and move."),
     "apply": ("apply", "Create or update pipelines and other documents from manifests."),
@@ -36,9 +47,11 @@ COMMANDS: dict[str, tuple[str, str]] = {
         "Show the state of routers, pipelines and sidecars, with counters and rates.",
     ),
     "why": ("why", "Explain why a pipeline is slow or stuck, with the evidence."),
+    "explain": ("explain", "Show what became of a record."),
     "dashboard": ("dashboard", "Print the URL of the cluster's dashboard."),
     "push": ("push", "Send each line of a file or standard input to a source as a record."),
     "tap": ("tap", "Show records as transforms and sinks receive them."),
+    "logs": ("logs", "Show the recent log lines of a pipeline or of one stage."),
     "pause": ("pause", "Stop a pipeline's sources, and let its in-flight records drain."),
     "resume": ("pause", "Resume a paused pipeline from its committed positions."),
     "checkpoint": (
@@ -50,7 +63,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "doctor": ("doctor", "Check the whole cluster for problems, and suggest fixes."),
     "report": ("report", "Collect cluster diagnostics in a ZIP file for a bug report."),
     "audit": ("audit", "Check that every record sent on a pipeline's edges was received."),
-    "dlq": ("dlq", "List, show, redrive or drop dead letters."),
+    "dlq": ("dlq", "List, show, edit, redrive or drop dead letters."),
     "backup": ("backup", "Back up the cluster's documents, assignments and source positions."),
     "restore": ("backup", "Restore a backup into the same cluster or into a new, empty one."),
     "scan": (
@@ -69,6 +82,10 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "raft": ("raft", "Administer the routers' Raft cluster and data directories."),
     "inject": ("inject", "Add a sidecar to the pods in Kubernetes manifests, or remove it."),
     "validate": ("apply", "Check manifests without contacting a cluster."),
+    "check-service": (
+        "check_service",
+        "Test a running service against the wire contract, and explain each violation.",
+    ),
     "schema": ("schema", "Print the JSON Schema for manifests, one document kind, or settings."),
     "ddl": ("ddl", "Print the SQL that creates Conveyor's tables in PostgreSQL."),
     "completion": ("schema", "Print the completion script for a shell."),

@@ -14,10 +14,12 @@ from conveyor_grpc.wire import (
     checkpoint_pb2,
     connector_checks_pb2,
     dead_letters_pb2,
+    history_pb2,
     identity_pb2,
     registry_pb2,
     settings_pb2,
     sidecar_pb2,
+    stage_logs_pb2,
     taps_pb2,
 )
 from conveyor_sdk.wire import ingress_pb2, state_pb2
@@ -28,11 +30,13 @@ MODULES = (
     checkpoint_pb2,
     connector_checks_pb2,
     dead_letters_pb2,
+    history_pb2,
     identity_pb2,
     ingress_pb2,
     registry_pb2,
     settings_pb2,
     sidecar_pb2,
+    stage_logs_pb2,
     state_pb2,
     taps_pb2,
 )

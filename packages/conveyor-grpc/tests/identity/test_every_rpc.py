@@ -42,16 +42,19 @@ CALLERS = {
 """The eighth caller is untrusted and cannot connect. The bank's callers ask about the shop."""
 TABLE = """
 control.v1.Accounts/ReadAccounts rofA roA
+control.v1.Accounts/TraceRecord roA roA
 control.v1.Barrier/Announce - -
 control.v1.Barrier/Prepare - -
 control.v1.CheckpointService/CommitPositions s s
 control.v1.CheckpointService/GetPositions sroA sroA
 control.v1.ConnectorChecks/Check oA oA
 control.v1.DeadLetters/Drop oA oA
+control.v1.DeadLetters/Edit oA oA
 control.v1.DeadLetters/ListGroups roA roA
 control.v1.DeadLetters/Read roA roA
 control.v1.DeadLetters/Redeliver s s
 control.v1.DeadLetters/Redrive oA oA
+control.v1.History/CopyHistory R R
 control.v1.IdentityService/CreateToken oA oA
 control.v1.IdentityService/DeleteToken ofA oA
 control.v1.IdentityService/Join - -
@@ -97,6 +100,7 @@ control.v1.SidecarService/RelayHeartbeats R R
 control.v1.SidecarService/RelayRegistrations R R
 control.v1.SidecarService/ReleaseRecords soA soA
 control.v1.SidecarService/WatchTable s s
+control.v1.StageLogs/ReadLogs roA roA
 control.v1.Taps/Tap roA roA
 raft.v1.BackupService/CreateSnapshot - -
 raft.v1.BackupService/DeleteSnapshot - -
@@ -119,6 +123,7 @@ service.v1.DataPlane/Lanes sb s
 service.v1.Ingress/Push sbofA soA
 service.v1.Lookup/Find - -
 service.v1.ServiceInfo/Describe - -
+service.v1.ServiceLogs/Follow - -
 service.v1.Sink/Write - -
 service.v1.Sink/WriteStream - -
 service.v1.Source/Read - -

@@ -35,6 +35,7 @@ from conveyor_grpc.wire import sidecar_pb2, table_pb2
 from conveyor_grpc.wire.accounts_pb2_grpc import add_AccountsServicer_to_server
 from conveyor_grpc.wire.connector_checks_pb2_grpc import add_ConnectorChecksServicer_to_server
 from conveyor_grpc.wire.settings_pb2_grpc import add_SettingsServicer_to_server
+from conveyor_grpc.wire.stage_logs_pb2_grpc import add_StageLogsServicer_to_server
 from conveyor_grpc.wire.taps_pb2_grpc import add_TapsServicer_to_server
 from conveyor_sdk.carrier import StreamLimits
 from conveyor_sdk.log_lines import dropped_lines
@@ -68,11 +69,15 @@ from conveyor_sidecar.drain import end_what_was_begun, end_with_others
 from conveyor_sidecar.effect_table import effect_table
 from conveyor_sidecar.errors import BindError, LocalTokenError, SidecarError
 from conveyor_sidecar.identity import DataDirectory, configured_id, new_boot_id
+from conveyor_sidecar.logs.followers import LogFollowers
+from conveyor_sidecar.logs.stage_logs import SERVICE as LOGS_SERVICE
+from conveyor_sidecar.logs.stage_logs import StageLogs
 from conveyor_sidecar.metrics import EngineCollector, metrics_text, serve_status_pages
 from conveyor_sidecar.owned_tasks import OwnedTasks
 from conveyor_sidecar.pump import Pump
 from conveyor_sidecar.record_taps import SERVICE as TAPS_SERVICE
 from conveyor_sidecar.record_taps import RecordTaps
+from conveyor_sidecar.record_traces import RecordTraces
 from conveyor_sidecar.routing import ClientPool, LocalRouter, RemoteRouter, RoutingTable, translate
 from conveyor_sidecar.routing.stream_dialer import in_the_clear
 from conveyor_sidecar.spool import Spool
@@ -293,6 +298,7 @@ class SidecarNode:
             secrets_dir=settings.secrets_dir,
         )
         stack.push_async_callback(self._local.close)
+        self._collect_logs(stack)
         self._remote = RemoteRouter(
             self._peers,
             self._post,
@@ -325,12 +331,24 @@ class SidecarNode:
         self._local_processes = self._look_around()
         self._live.on_change(self._on_settings)
 
+    def _collect_logs(self, stack: AsyncExitStack) -> None:
+        """Collect each stage's log lines from its service, its failed calls and this process."""
+        self._logs = StageLogs(self._identity.sidecar_id)
+        stack.enter_context(self._logs.collecting())
+        self._local.calls.errors.on_failure = self._logs.add_failure
+        self._log_followers = LogFollowers(
+            lambda: self._local_processes.processes, self._logs.add_service_line, self._token
+        )
+        stack.push_async_callback(self._log_followers.close)
+
     def _add_services(self, server: DataPlane) -> None:
         """Register the gRPC services for push clients and operators."""
         server.add(INGRESS_SERVICE, self._ingress, add_ingress)
-        accounts = AccountsServicer(lambda: self._heartbeat(revision_applied=0))
+        traces = RecordTraces(lambda: self._engine, self._letters.store)
+        accounts = AccountsServicer(lambda: self._heartbeat(revision_applied=0), traces)
         server.add(ACCOUNTS_SERVICE, accounts, add_AccountsServicer_to_server)
         server.add(TAPS_SERVICE, self._taps, add_TapsServicer_to_server)
+        server.add(LOGS_SERVICE, self._logs, add_StageLogsServicer_to_server)
         states = StageStates(lambda: self._local_processes.processes, self._token)
         server.add(STATES_SERVICE, states, add_StageStateServicer_to_server)
         self._host = ConnectorHostLink(
@@ -589,6 +607,8 @@ class SidecarNode:
             new = translate(table, self._table.routes)
             self._table.swap(new)
             self._local.update(new.services)
+            self._logs.on_routes(new)
+            self._log_followers.follow(new.service_endpoints)
             self._post(events.TableChanged(new.table))
         if not self._draining:
             self._host.on_table(table)

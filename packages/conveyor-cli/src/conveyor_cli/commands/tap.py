@@ -9,13 +9,13 @@ from dataclasses import dataclass, field
 import click
 
 from conveyor_cli.arguments.durations import DurationParam
-from conveyor_cli.arguments.qualified_names import check_namespace, explicit_namespace
+from conveyor_cli.arguments.stage_names import resolve_stage
 from conveyor_cli.context import CommandContext, connected_command
 from conveyor_cli.display.output import SCHEMA_VERSION, dumped
 from conveyor_cli.display.tapped_records import as_line
 from conveyor_cli.errors import shown
 from conveyor_grpc.clients import RouterAdminClient
-from conveyor_grpc.errors import ControlError, DeniedError, NotFoundError
+from conveyor_grpc.errors import ControlError
 from conveyor_grpc.wire import taps_pb2 as wire
 from conveyor_operations.identity import sidecar_channel
 from conveyor_operations.taps import as_data, open_tap, require_reached, stages_shown
@@ -85,7 +85,9 @@ def tap(
     look = _TapPrinter(context, limit, fields)
 
     async def work(client: RouterAdminClient) -> None:
-        pipeline, stages = await _target(client, place, namespace)
+        pipeline, stage = await resolve_stage(client, place, namespace)
+        own, _, name = pipeline.partition("/")
+        stages = await stages_shown(client, own, name, stage)
         request = wire.TapRequest(pipeline=pipeline, stages=stages, filter=predicate)
         tapped = await open_tap(client, request, sidecar_channel, look.note_trouble)
         try:
@@ -107,44 +109,6 @@ def tap(
             click.echo(f"{looked_at}, {look.shown} shown", err=True)
     if look.shown != limit:
         require_reached(look.unreachable)
-
-
-async def _target(
-    client: RouterAdminClient, place: str, namespace: str
-) -> tuple[str, Sequence[str]]:
-    """Return the pipeline and the stages that the argument names.
-
-    `a/b` is stage b of pipeline a if that exists, and otherwise pipeline b of namespace a.
-    """
-    match place.removesuffix("/").split("/"):
-        case [name]:
-            readings = [(namespace, name, "")]
-        case [first, second] if first:
-            readings = [(namespace, first, second), (first, second, "")]
-        case [own, name, stage] if own and name and stage:
-            check_namespace(place, own)
-            readings = [(own, name, stage)]
-        case _:
-            raise click.UsageError(f"{place!r} is not valid: use [NAMESPACE/]PIPELINE[/STAGE]")
-    found: list[tuple[str, Sequence[str]]] = []
-    errors: list[ControlError] = []
-    for own, name, stage in readings:
-        try:
-            found.append((f"{own}/{name}", await stages_shown(client, own, name, stage)))
-        except (NotFoundError, DeniedError) as error:
-            errors.append(error)
-    if not found:
-        raise type(errors[0])("; ".join(error.message for error in errors))
-    pipeline = found[0][0]
-    check_namespace(place, pipeline.partition("/")[0])
-    if len(found) > 1 and not explicit_namespace():
-        own, name, _ = readings[1]
-        click.echo(
-            f"showing stage {name} of {pipeline}; for pipeline {own}/{name}, use"
-            f" `conveyor tap {name} -n {own}`",
-            err=True,
-        )
-    return found[0]
 
 
 @dataclass

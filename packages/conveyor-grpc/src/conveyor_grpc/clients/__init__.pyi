@@ -8,6 +8,7 @@ from .registry import RegistryClient
 from .router_admin import RouterAdminClient
 from .settings import SettingsClient
 from .sidecar import SidecarClient
+from .stage_logs import StageLogsClient
 from .taps import TapsClient
 
 __all__ = [
@@ -19,5 +20,6 @@ __all__ = [
     "RouterAdminClient",
     "SettingsClient",
     "SidecarClient",
+    "StageLogsClient",
     "TapsClient",
 ]

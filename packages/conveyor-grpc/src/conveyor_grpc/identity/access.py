@@ -52,6 +52,7 @@ _SERVICES: Mapping[str, Mapping[str, frozenset[Role]]] = {
         "RelayRegistrations": _ROUTERS,
         "RelayHeartbeats": _ROUTERS,
     },
+    "conveyor.control.v1.History": {"CopyHistory": _ROUTERS},
     "conveyor.control.v1.CheckpointService": {
         "CommitPositions": _SIDECARS,
         "GetPositions": _SIDECARS | _READERS,
@@ -79,11 +80,13 @@ _SERVICES: Mapping[str, Mapping[str, frozenset[Role]]] = {
     "conveyor.control.v1.DeadLetters": {
         "ListGroups": _READERS,
         "Read": _READERS,
+        "Edit": _OPERATORS,
         "Drop": _OPERATORS,
         "Redrive": _OPERATORS,
         "Redeliver": _SIDECARS,
     },
-    "conveyor.control.v1.Accounts": {"ReadAccounts": _READERS},
+    "conveyor.control.v1.Accounts": {"ReadAccounts": _READERS, "TraceRecord": _READERS},
+    "conveyor.control.v1.StageLogs": {"ReadLogs": _READERS},
     "conveyor.control.v1.Taps": {"Tap": _READERS},
     "conveyor.control.v1.ConnectorChecks": {"Check": _OPERATORS},
     "conveyor.control.v1.Settings": {"ListSettings": _READERS, "ChangeSettings": _OPERATORS},

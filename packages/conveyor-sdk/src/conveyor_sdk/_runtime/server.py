@@ -24,6 +24,7 @@ from types import TracebackType
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
+from conveyor_sdk._runtime import service_logs
 from conveyor_sdk._runtime.open_calls import OpenCalls
 from conveyor_sdk._runtime.processes.children import Children, Parent, is_child
 from conveyor_sdk._runtime.processes.groups import Group, Processes, from_environment, grouped
@@ -43,7 +44,7 @@ from conveyor_sdk.process.channels import make_server
 from conveyor_sdk.process.forks import own_sockets
 from conveyor_sdk.process.local_token import TokenError, local_token
 from conveyor_sdk.process.ports import candidate_ports, is_free
-from conveyor_sdk.wire import info_pb2, info_pb2_grpc
+from conveyor_sdk.wire import info_pb2, info_pb2_grpc, logs_pb2_grpc
 
 DRAIN_S = 25.0
 HEARD_S = 0.1
@@ -141,7 +142,10 @@ class Server:
             from conveyor_sdk._runtime.state_service import add_stage_states  # noqa: PLC0415
 
             add_stage_states(self._services, self._server)
-        names = (*implemented, info, health.SERVICE_NAME, reflection.SERVICE_NAME)
+        self._logs = service_logs.ServiceLogs()
+        logs_pb2_grpc.add_ServiceLogsServicer_to_server(self._logs, self._server)
+        standard = (health.SERVICE_NAME, reflection.SERVICE_NAME)
+        names = (*implemented, info, service_logs.SERVICE, *standard)
         reflection.enable_server_reflection(names, self._server)
         for name in ("", info, *implemented):
             await self._health.set(name, health_pb2.HealthCheckResponse.SERVING)
@@ -150,6 +154,7 @@ class Server:
         places = (self.port or self.host.removeprefix("unix:"), *self._streams.places)
         self._apart.enter_context(own_sockets(places))
         await self._server.start()
+        self._logs.start()
         self._pushing.start()
         self._stalls.start()
         return self
@@ -176,6 +181,7 @@ class Server:
         self._handlers.stopping.set()
         self._streams.stopping = True
         await self._calls.ended(end - time())
+        self._logs.stop()
         left = max(0.0, min(end - time(), ANSWERS_SENT_S))
         await asyncio.gather(self._server.stop(left), self._streams.close(left))
         self.workers.close()

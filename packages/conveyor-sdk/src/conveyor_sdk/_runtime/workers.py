@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from conveyor_sdk._runtime.handler_slots import HandlerSlots
+from conveyor_sdk._runtime.service_logs import log_origin
 from conveyor_sdk.handlers.calls.call_time import NO_LIMIT, CallTime
 from conveyor_sdk.handlers.calls.called_service import CalledService
 from conveyor_sdk.handlers.definition import Service
@@ -66,9 +67,19 @@ class Workers:
                 return await attend(answer())
             finally:
                 places.leave(since)
+        origin = log_origin.get()
+
+        async def attributed() -> bytes:
+            # Copying the whole context would also replace the thread's own, such as `decimal`'s.
+            previous = log_origin.set(origin)
+            try:
+                return await answer()
+            finally:
+                log_origin.reset(previous)
+
         # Create the coroutine in the thread, so that a call dropped before it starts leaks none.
         running = asyncio.get_running_loop().run_in_executor(
-            self._pool, lambda: service.run_in_thread(answer())
+            self._pool, lambda: service.run_in_thread(attributed())
         )
         self._busy += 1
 

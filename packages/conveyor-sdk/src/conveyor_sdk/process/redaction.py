@@ -30,17 +30,18 @@ def url_passwords(text: str) -> list[str]:
     return _URL_PASSWORD.findall(text)
 
 
+def revealing_forms(secret: str) -> set[str]:
+    """Return the echoed forms of a secret, of each of its lines, and of its URL's password."""
+    parts = {secret, *map(str.strip, secret.splitlines()), *url_passwords(secret)}
+    forms = {form for part in parts for form in echoed_forms(part)}
+    return forms | {repr(part.encode())[2:-1] for part in parts & forms}
+
+
 class Redactor:
-    """Replaces secrets, each line of a multi-line secret, and the password of a secret URL."""
+    """Replaces secrets in all their `revealing_forms`."""
 
     def __init__(self, secrets: Iterable[str] = ()) -> None:
-        parts = {
-            part
-            for secret in secrets
-            for part in (secret, *map(str.strip, secret.splitlines()), *url_passwords(secret))
-        }
-        forms = {form for part in parts for form in echoed_forms(part)}
-        forms |= {repr(part.encode())[2:-1] for part in parts & forms}
+        forms = {form for secret in secrets for form in revealing_forms(secret)}
         self._forms = sorted(forms, key=lambda form: (-len(form), form))
 
     def __call__(self, text: str) -> str:

@@ -138,3 +138,10 @@ def test_a_variable_that_no_message_can_carry_is_none(
     config = watched(Secrets(None, lambda _: None), password="${env:PASSWORD}")
     with pytest.raises(SecretMissing, match=r"waits for \$\{env:PASSWORD\}"):
         service_config(config)
+
+
+def test_a_urls_password_and_one_line_of_a_key_are_redacted_on_their_own():
+    config = SecretConfig({"url": "${env:URL}", "key": "${env:KEY}"})
+    url, key = config.references
+    config.fill({url: "postgres://app:hunter2@db/shop", key: "first-line\nsecond-line"})
+    assert config.hide("hunter2 and second-line") == "${env:URL} and ${env:KEY}"

@@ -18,14 +18,19 @@ class LastErrors:
 
     Args:
         clock: A monotonic clock in seconds.
+
+    Attributes:
+        on_failure: Called with the arguments of each `note`.
     """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self.on_failure: Callable[[str, str, str, str], None] = lambda *_: None
         self._clock = clock
         self._noted: dict[tuple[str, str], tuple[str, float]] = {}
 
-    def note(self, pipeline: str, stage: str, reason: str) -> None:
-        """Record that a call of the stage has just failed."""
+    def note(self, pipeline: str, stage: str, reason: str, detail: str = "") -> None:
+        """Record that a call of the stage has just failed, with its stack trace if it has one."""
+        self.on_failure(pipeline, stage, reason, detail)
         self._noted[pipeline, stage] = reason, self._clock()
 
     def has(self, pipeline: str, stage: str) -> bool:

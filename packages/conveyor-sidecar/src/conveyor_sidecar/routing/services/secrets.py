@@ -19,7 +19,7 @@ from pathlib import Path
 
 from conveyor_config.secret_files import NoSecretError, read_reference
 from conveyor_registry.model.secret_references import Reference, may_refer, split
-from conveyor_sdk.process.redaction import HIDDEN_LENGTH_MIN, echoed_forms
+from conveyor_sdk.process.redaction import HIDDEN_LENGTH_MIN, revealing_forms
 from conveyor_sidecar.core.table import Table
 
 logger = logging.getLogger(__name__)
@@ -79,7 +79,7 @@ class SecretConfig(Mapping[str, str]):
         if values == self._values:
             return False
         self._values = values
-        new = {text: one for one, value in values.items() for text in echoed_forms(value)}
+        new = {text: one for one, value in values.items() for text in revealing_forms(value)}
         former = (item for item in self._hidden.items() if item[0] not in new)
         self._hidden = new | dict(islice(former, FORMER_MAX))
         self.missing = tuple(one for one in self.references if one not in values)

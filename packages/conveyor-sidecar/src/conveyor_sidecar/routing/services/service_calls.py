@@ -323,7 +323,8 @@ class ServiceCalls:
             begun = (one for one in event.failures if one.kind is not FailureKind.NOT_BEGUN)
             cause = next(begun, None)
             if cause is not None or not self.errors.has(*place):
-                self.errors.note(*place, said + (cause or event.failures[0]).reason)
+                shown = cause or event.failures[0]
+                self.errors.note(*place, said + shown.reason, shown.detail)
 
     def _start_on(
         self, line: ServiceConnection, effect: CallService, service: LocalService

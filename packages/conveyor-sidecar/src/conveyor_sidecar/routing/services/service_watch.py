@@ -251,7 +251,8 @@ class ServiceWatch:
         if service.service_id in self._up:
             return
         self._up.add(service.service_id)
-        logger.info("service %s at %s is up", service.name, service.endpoint)
+        about = {"service_endpoint": service.endpoint}
+        logger.info("service %s at %s is up", service.name, service.endpoint, extra=about)
         self._post_up(service)
 
     def _post_up(self, service: LocalService) -> None:
@@ -308,4 +309,7 @@ async def _description(
 
 
 def _say_down(service: LocalService, reason: str) -> None:
-    logger.warning("service %s at %s is down: %s", service.name, service.endpoint, reason)
+    about = {"service_endpoint": service.endpoint}
+    logger.warning(
+        "service %s at %s is down: %s", service.name, service.endpoint, reason, extra=about
+    )
