@@ -25,6 +25,7 @@ def test_the_pages_can_be_followed(tmp_path: Path) -> None:
     pages = "".join((DOCS / f"{name}.md").read_text() for name in GUIDES)
     samples = re.findall(r'```python title="(\S+)"\n(.*?)```', pages, re.DOTALL)
     assert len(samples) == pages.count("```python")
+    samples += re.findall(r'```yaml title="(\S+)"\n(.*?)```', pages, re.DOTALL)
     for name, text in samples:
         with (tmp_path / name).open("a") as file:
             file.write(text)
@@ -39,4 +40,4 @@ def test_the_pages_can_be_followed(tmp_path: Path) -> None:
         check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr
-    assert "14 passed" in done.stdout
+    assert "15 passed" in done.stdout

@@ -5,6 +5,7 @@ from .context import Context
 from .errors import (
     Busy,
     CodecError,
+    ConfigError,
     DefinitionError,
     Outcome,
     Partial,
@@ -29,6 +30,7 @@ __all__ = [
     "Backlog",
     "Busy",
     "CodecError",
+    "ConfigError",
     "Context",
     "DefinitionError",
     "Lookup",

@@ -55,4 +55,5 @@ def clock(every: str | timedelta = "10s", *, name: str = "clock") -> Source:
             yield Record(moment, type=TICK, event_time=moment), tick_us // 1000
             following_us = tick_us + 1
 
+    ticks.tick_us = between_us
     return ticks

@@ -26,7 +26,8 @@ class Context:
         pipeline: The name of the pipeline.
         stage: The ID of the stage that the service is running for.
         attempt: The delivery attempt for these records at this stage, starting at 1.
-        config: The pipeline's `config` from the manifest, overridden by the stage's.
+        config: The `config` of the service document, overridden by the stage's. For typed values,
+            add a `config` parameter to the handler.
         sidecar: The ID of the calling sidecar.
         assignment_term: A number that increases each time the stage is reassigned.
         lineages: The former name of `record_ids`.

@@ -103,6 +103,14 @@ class CodecError(SdkError, ValueError):
     """A value cannot be encoded, or a payload cannot be decoded to the handler's type."""
 
 
+WAITS_FOR_CONFIG = "waits for a valid config: "
+"""The start of the reason that a service gives for a `ConfigError`. `conveyor why` matches it."""
+
+
+class ConfigError(SdkError, ValueError):
+    """A stage's `config` does not fit the class of the handler's `config` parameter."""
+
+
 class PushError(SdkError):
     """A pushed record was not acknowledged before the timeout, or before the client closed.
 

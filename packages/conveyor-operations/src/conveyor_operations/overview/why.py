@@ -33,6 +33,7 @@ from conveyor_operations.overview.figures import (
 )
 from conveyor_operations.overview.silence import silence_sentence, unknown_stages
 from conveyor_operations.overview.watermarks import holder
+from conveyor_sdk.errors import WAITS_FOR_CONFIG
 
 SLOW_CALL_MS = 1_000
 """A call to a service is reported as slow after this time."""
@@ -262,10 +263,10 @@ def loss_findings(status: PipelineStatusResponse) -> Iterator[Cause]:
 
 
 def stuck_findings(status: PipelineStatusResponse) -> Iterator[Cause]:
-    """Yield the stages whose calls keep failing or timing out."""
+    """Yield the stages whose config is invalid, or whose calls keep failing or timing out."""
     graph, unknown = _Graph.of(status), unknown_stages(status)
     for stage in status.stages:
-        if stage.stage not in unknown and (finding := _stuck(stage, graph)) is not None:
+        if stage.stage not in unknown and (finding := _config(stage) or _stuck(stage, graph)):
             yield _with_backlog(finding, graph)
 
 
@@ -356,7 +357,7 @@ def _findings(status: PipelineStatusResponse) -> Iterator[Cause]:
 
 def _own(stage: StageStatus, graph: _Graph) -> list[Cause]:
     """Return the problems of the stage itself, the worst first."""
-    if (unmet := _secret(stage) or _tables(stage)) is not None:
+    if (unmet := _secret(stage) or _config(stage) or _tables(stage)) is not None:
         return [unmet]
     stuck = _stuck(stage, graph)
     symptoms = [stuck] if stuck is not None else [_retries(stage), _slow_call(stage)]
@@ -443,6 +444,24 @@ def _secret(stage: StageStatus) -> Cause | None:
         f"stage {stage.stage} waits for {secret}, which the sidecar of service "
         f"{stage.service_name} does not have",
         ("the sidecar's log says where it looked for the secret", *_held(stage)),
+        blocks=True,
+    )
+
+
+def _config(stage: StageStatus) -> Cause | None:
+    """Detect a service that rejects its stage's `config`. The last error outlasts the fix."""
+    total = stage.total
+    problem = total.last_error.partition(WAITS_FOR_CONFIG)[2]
+    if not problem or not (total.put_off or total.unread or is_stuck(total)):
+        return None
+    return Cause(
+        stage.stage,
+        f"stage {stage.stage} {WAITS_FOR_CONFIG}{problem}",
+        (
+            f"fix the `config` of the stage, or of service {stage.service_name}, and apply the "
+            "manifest; the stage then resumes automatically",
+            *_held(stage),
+        ),
         blocks=True,
     )
 

@@ -8,12 +8,21 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from operator import attrgetter
+from typing import Protocol
 
-from conveyor_registry.core.matching import Candidate
 from conveyor_registry.model import Graph, Order, Pipeline, ServiceKind, Stage
 
+_has_stable_offsets = attrgetter("service.stable_offsets")
 _needs_order = attrgetter("service.needs_order")
 _needs_stable_offsets = attrgetter("service.needs_stable_offsets")
+
+
+class Candidate(Protocol):
+    """An instance that could run a stage."""
+
+    @property
+    def service(self) -> object:
+        """Its description, with `needs_order`, `needs_stable_offsets` and `stable_offsets`."""
 
 
 def unmet_needs(pipeline: Pipeline, candidates: Mapping[str, Sequence[Candidate]]) -> Iterator[str]:
@@ -48,7 +57,7 @@ def _unstable(
     upstream = Graph.of(pipeline).ancestors([stage.id]) - {stage.id}
     for source in pipeline.stages:
         is_feeding = source.kind is ServiceKind.SOURCE and source.id in upstream
-        if is_feeding and not all(one.service.stable_offsets for one in candidates[source.id]):
+        if is_feeding and not all(map(_has_stable_offsets, candidates[source.id])):
             yield (
                 f"stage {stage.id!r} waits: it needs stable offsets to recognize replayed records,"
                 f" and source {source.id!r} has none. Use a source with stable offsets, or remove"

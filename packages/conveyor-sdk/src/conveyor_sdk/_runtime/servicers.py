@@ -19,6 +19,7 @@ import grpc
 from conveyor_sdk._runtime.blocked_calls import blockage, unless_blocked
 from conveyor_sdk._runtime.handler_slots import NoSlotInTime
 from conveyor_sdk._runtime.late_responses import LateResponses, ThreadCall
+from conveyor_sdk._runtime.service_logs import attribute_logs_to
 from conveyor_sdk._runtime.sources.source_stream import SourceStream
 from conveyor_sdk._runtime.sources.stream_writer import StreamWriter
 from conveyor_sdk._runtime.streams.stream_calls import StreamedCall
@@ -119,6 +120,11 @@ class Handlers:
             Refusal: The request is invalid.
         """
         service: CalledService = self.find(kind, request.call)
+        attribute_logs_to(request.call)
+        # A call without records delivers commit marks, which must not wait for a valid config.
+        is_checked = service.config is not None and size_of(request)
+        if is_checked and (problem := service.config_problem(request.call.config)):
+            return unhandled(request, [problem] * size_of(request))
         traceparent = _traceparent(context)
         keyed = kind is Lookup  # The keys of a lookup have no record IDs.
         if isinstance(context, StreamedCall) and service.wants_lineage and not keyed:
@@ -272,6 +278,7 @@ class SourceServicer:
         if first is None:
             return
         source = self._handlers.find(Source, first.call)
+        attribute_logs_to(first.call)
         call = context_of(first.call, (), _traceparent(context))
         stream = SourceStream(
             source,

@@ -78,7 +78,8 @@ def transform(
       `polars.DataFrame` or `pandas.DataFrame` receives a table, and returns or yields tables.
 
     The handler may also take `ctx` (a `Context`), and `state` (a `conveyor_sdk.state.State`) or
-    `db` (a connection inside a transaction).
+    `db` (a connection inside a transaction). A parameter named `config`, annotated with a dataclass
+    or a pydantic model, receives the stage's configuration; records wait while that is invalid.
 
     Plain functions and generators run in a worker thread. Async handlers run on the event loop and
     must not block. If an input fails, none of its outputs is emitted.
@@ -204,7 +205,8 @@ def sink(
     The handler is a plain or async function. It takes one value, or a batch if its parameter is
     annotated `list[...]`, and optionally `ctx`. When it returns, its records are acknowledged, so
     they must be durably written by then. A parameter that is annotated `pyarrow.Table`,
-    `pyarrow.RecordBatch`, `polars.DataFrame` or `pandas.DataFrame` receives a table.
+    `pyarrow.RecordBatch`, `polars.DataFrame` or `pandas.DataFrame` receives a table. Like a
+    transform, a sink may take `config`.
 
     Without a `destination`, delivery is at least once. A redelivered record has the same
     `ctx.record_id`, which a sink can use as an idempotency key.

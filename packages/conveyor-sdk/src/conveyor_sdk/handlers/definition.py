@@ -10,17 +10,23 @@ from __future__ import annotations
 import enum
 import functools
 import inspect
+import logging
 import re
 import typing
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, is_dataclass
 from datetime import timedelta
 
-from conveyor_sdk.errors import DefinitionError
+from conveyor_sdk.errors import WAITS_FOR_CONFIG, Busy, ConfigError, DefinitionError
 from conveyor_sdk.record import Record
 from conveyor_sdk.tables.frames import form_for
 from conveyor_sdk.values.codec import Codec, codec_for, decode_bytes
 from conveyor_sdk.wire import info_pb2
+
+if typing.TYPE_CHECKING:
+    from conveyor_sdk.values.typed_config import TypedConfig
+
+_log = logging.getLogger("conveyor_sdk.definition")
 
 NAME_PATTERN = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 """The pattern that service names must match."""
@@ -67,6 +73,7 @@ class Service:
         needs_order: Set it to make the stage wait unless its edges preserve the order of each key.
         needs_stable_offsets: Set it to make the stage wait unless every upstream source has stable
             offsets.
+        config: Converts a stage's `config`, if the handler has a `config` parameter.
     """
 
     kind: info_pb2.Kind.ValueType
@@ -95,6 +102,7 @@ class Service:
                 raise self.refused(f"label {label!r} is longer than {LABEL_BYTES_MAX} bytes")
         if self.timeout is not None and not 0 < self.timeout <= 600:
             raise self.refused(f"timeout={self.timeout}: expected seconds, above 0 and at most 600")
+        self.config = _config_of(self)
         functools.update_wrapper(self, function, updated=())
         _declared.append(self)
 
@@ -116,6 +124,35 @@ class Service:
         code = getattr(written, "__code__", None)
         where = f" ({code.co_filename}:{code.co_firstlineno})" if code else ""
         return DefinitionError(f"@{self.word} {written.__name__}{where}: {why}")
+
+    def config_problem(self, config: Mapping[str, str]) -> Busy | None:
+        """Return the outcome that makes a stage wait, if its `config` is invalid."""
+        try:
+            self.config_argument(config)
+        except ConfigError as error:
+            return Busy(f"{WAITS_FOR_CONFIG}{error}")
+        return None
+
+    def config_argument(self, config: Mapping[str, str]) -> dict[str, object]:
+        """Return the keyword argument `config`, or nothing if the handler does not take it.
+
+        Raises:
+            ConfigError: The stage's `config` is invalid.
+        """
+        return {} if self.config is None else {"config": self.config.of(config)}
+
+    def config_parameter(self, callback: Callable[..., typing.Any]) -> tuple[str, ...]:
+        """Return `("config",)` if a callback, such as an `at_end` function, takes that.
+
+        Raises:
+            DefinitionError: The handler does not declare the class of `config`.
+        """
+        if "config" not in inspect.signature(callback).parameters:
+            return ()
+        if self.config is None:
+            name = _written(callback).__name__
+            raise self.refused(f"{name} takes config, so the handler must take config too")
+        return ("config",)
 
     async def describe(self) -> info_pb2.ServiceDescription:
         """Return the service's entry in the `Describe` response."""
@@ -179,6 +216,31 @@ def parameters(service: Service) -> dict[str, object]:
     return found
 
 
+def _config_of(service: Service) -> TypedConfig | None:
+    """Inspect the handler's `config` parameter. A sole parameter of that name is the value."""
+    parameter = inspect.signature(service.function).parameters.get("config")
+    if parameter is None:
+        return None
+    hints = parameters(service)
+    if "config" not in hints:
+        is_model = is_dataclass(parameter.default) or hasattr(parameter.default, "model_dump")
+        if is_model and not isinstance(service.function, functools.partial):
+            why = "config has a default, so the manifest does not set it; remove the default"
+            _log.warning("%s", service.refused(why))
+        return None
+    if not hints.keys() - {"config", "ctx", "state", "db"}:
+        return None
+    is_first = next(iter(hints)) == "config" and service.kind != info_pb2.KIND_SOURCE
+    if is_first or parameter.kind is parameter.POSITIONAL_ONLY:
+        raise service.refused("config is passed by keyword; make it the last parameter")
+    from conveyor_sdk.values.typed_config import TypedConfig  # noqa: PLC0415 - rarely needed
+
+    try:
+        return TypedConfig(hints["config"])
+    except TypeError as error:
+        raise service.refused(str(error)) from None
+
+
 def asks_for_state(function: Callable[..., typing.Any]) -> bool:
     """Return whether a handler takes `state`. A sole parameter is always the value."""
     try:
@@ -235,6 +297,8 @@ def input_of(service: Service, given: Collection[str] = ()) -> Input:
         DefinitionError: The handler does not take exactly one value and optionally `ctx`.
     """
     hints = parameters(service)
+    if service.config is not None:
+        del hints["config"]
     for name in given:
         if hints.pop(name, None) is None:
             raise service.refused(f"needs a parameter {name}")
@@ -242,7 +306,7 @@ def input_of(service: Service, given: Collection[str] = ()) -> Input:
     if len(hints) != 1:
         raise service.refused(
             f"takes {', '.join(hints) or 'nothing'}, but must take one value (or a batch, "
-            "annotated list[...]) and optionally ctx"
+            "annotated list[...]) and optionally ctx and config"
         )
     ((name, hint),) = hints.items()
     if _is_table_hint(hint):

@@ -30,6 +30,8 @@ class Lookup(CalledService):
     def asks_for(self) -> Input:
         """Inspect the handler's signature: one key or a list of keys, and optionally `ctx`."""
         hints = parameters(self)
+        if self.config is not None:
+            del hints["config"]
         wants_context = hints.pop("ctx", None) is not None
         if len(hints) != 1:
             raise self.refused(
@@ -53,7 +55,7 @@ class Lookup(CalledService):
                 keys[index] = self.input.codec(key)
             except CodecError as error:
                 errors[index] = unreadable(error)
-        arguments = Arguments(self.input.wants_context, request.call, b"", traceparent).of(())
+        arguments = Arguments(self, request.call, b"", traceparent).of(())
         if self.input.batched:
             found = await self._many(keys, arguments, errors) if keys else {}
         else:
@@ -151,7 +153,8 @@ def lookup(
 
     The handler takes one key and returns a mapping, or None if the key is unknown. If its parameter
     is annotated `list[...]`, it takes many keys and returns a list in the same order, or a mapping
-    from key to result. Keys are strings unless they are annotated as `bytes`.
+    from key to result. Keys are strings unless they are annotated as `bytes`. The handler may also
+    take `ctx` and `config`, like that of a transform.
 
     The sidecar requests each distinct key of a batch once, caches the results as the stage's
     `cache` setting specifies, and adds each result to the headers of the records with that key.

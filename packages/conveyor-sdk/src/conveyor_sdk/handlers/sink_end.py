@@ -11,11 +11,11 @@ from conveyor_sdk.carrier.end_of_input import without_end_of_input
 from conveyor_sdk.context import context_of
 from conveyor_sdk.errors import Busy
 from conveyor_sdk.handlers.calls.call_time import NO_LIMIT, CallTime
+from conveyor_sdk.handlers.calls.called_service import CalledService
 from conveyor_sdk.handlers.calls.failures import failures, handler_errors
 from conveyor_sdk.handlers.calls.record_requests import SinkRequest
 from conveyor_sdk.wire import sink_pb2
 
-Answer = Callable[[SinkRequest, str, CallTime], Coroutine[Any, Any, bytes]]
 Call = Callable[..., Coroutine[Any, Any, None]]
 """Calls the `at_end` function. It takes `db` by keyword if the sink has a destination."""
 Finish = Callable[[SinkRequest, Call, CallTime], Coroutine[Any, Any, None]]
@@ -26,19 +26,16 @@ class SinkEnd:
 
     Args:
         function: The `at_end` function.
-        write: Handles a request with ordinary records.
+        sink: Handles the requests with ordinary records.
         finish: Handles a request with end-of-input records by calling the function.
-        on_loop: Whether the sink runs on the process's event loop, which must not block.
     """
 
-    def __init__(
-        self, function: Callable[..., Any], write: Answer, finish: Finish, *, on_loop: bool
-    ) -> None:
+    def __init__(self, function: Callable[..., Any], sink: CalledService, finish: Finish) -> None:
         self._function = function
         self._asked = tuple(inspect.signature(function).parameters)
-        self._write = write
+        self._sink = sink
+        self._write = sink.answer
         self._finish = finish
-        self._on_loop = on_loop
 
     async def answer(
         self, request: SinkRequest, traceparent: str = "", time: CallTime = NO_LIMIT
@@ -52,6 +49,7 @@ class SinkEnd:
 
         async def call(**given: object) -> None:
             given["ctx"] = context_of(request.call, (), traceparent)
+            given |= self._sink.config_argument(request.call.config)
             await self._call({name: given[name] for name in self._asked})
 
         time.start()
@@ -66,7 +64,7 @@ class SinkEnd:
     async def _call(self, arguments: dict[str, object]) -> None:
         if inspect.iscoroutinefunction(self._function):
             await self._function(**arguments)
-        elif self._on_loop:
+        elif self._sink.on_loop:
             await asyncio.to_thread(self._function, **arguments)
         else:
             self._function(**arguments)

@@ -59,7 +59,7 @@ class Sink(CalledService):
         The function may take `ctx`, and `db` if the sink has a destination. It may be async if the
         handler is. It runs in each instance of the stage, within the stage's timeout, and is
         retried until it succeeds; the pipeline completes only then. After a crash it can run again,
-        but its writes to `db` take effect once.
+        but its writes to `db` take effect once. It may take `config` if the handler does.
 
         Raises:
             DefinitionError: The function's signature is not supported, or one is already
@@ -72,13 +72,14 @@ class Sink(CalledService):
                 f"its at_end function is {shape_of(function).value}; use a plain function, or an "
                 "async function if the handler is async"
             )
-        if unknown := inspect.signature(function).parameters.keys() - {*self.end_parameters}:
+        offered = {*self.end_parameters, *self.config_parameter(function)}
+        if unknown := inspect.signature(function).parameters.keys() - offered:
             raise self.refused(
                 f"its at_end function takes {', '.join(sorted(unknown))}, but can only take "
                 f"{' and '.join(self.end_parameters)}"
             )
         self._hears_of_end = True
-        end = SinkEnd(function, self.answer, self.finish, on_loop=self.on_loop)
+        end = SinkEnd(function, self, self.finish)
         # This covers every subclass, and costs sinks without `at_end` nothing.
         self.answer = end.answer  # type: ignore[method-assign]
         return function
@@ -100,7 +101,7 @@ class Sink(CalledService):
         """Handle a request and return the serialized response."""
         time.start()
         values = read_values(self.input, request)
-        arguments = Arguments(self.input.wants_context, request.call, request.lineage, traceparent)
+        arguments = Arguments(self, request.call, request.lineage, traceparent)
 
         def write(value: object, places: Sequence[int]) -> Coroutine[Any, Any, None]:
             return self.write(value, arguments, places)

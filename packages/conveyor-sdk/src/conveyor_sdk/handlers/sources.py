@@ -27,6 +27,8 @@ class Source(Service):
     """A source service, as returned by `@source`."""
 
     kind = info_pb2.KIND_SOURCE
+    tick_us = 0
+    """The interval of a `clock`, which a test runs in virtual time. 0 for other sources."""
 
     def __init__(
         self,
@@ -85,13 +87,17 @@ class Source(Service):
         Use it to acknowledge messages to an external queue. The callback takes `(position)` or
         `(partition, position)`, and optionally `ctx`, which is that of the generators. Every record
         up to that position has been acknowledged. With stable offsets, the position is the next
-        offset to read.
+        offset to read. It may take `config` if the source does.
 
         It is also called when a partition is opened, with the position committed so far. It must
         therefore accept a position that it has seen before, or that another process has yielded.
         Never acknowledge up to `resume`, which can be ahead of the committed position.
         """
         asked = list(inspect.signature(function).parameters)
+        if self.config_parameter(function):
+            if set(asked[asked.index("config") :]) - {"config", "ctx"}:
+                raise self.refused("the ended callback must take config after the position")
+            asked.remove("config")
         if len(asked) - (asked[-1:] == ["ctx"]) not in (1, 2) or "ctx" in asked[:-1]:
             raise self.refused(
                 "the ended callback must take (position) or (partition, position), and "
@@ -121,6 +127,7 @@ class Source(Service):
     ) -> AsyncGenerator[object, None]:
         """Create a new generator for a partition."""
         given = {"partition": partition, "resume": resume, "ctx": context}
+        given |= self.config_argument(context.config)
         generator: AsyncGenerator[object, None] = self.function(
             **{name: given[name] for name in self.asked}
         )
@@ -139,10 +146,10 @@ class Source(Service):
 
     def _checked_parameters(self, *, has_partitions: bool) -> set[str]:
         asked = set(parameters(self))
-        if strangers := asked - {"resume", "partition", "ctx"}:
+        if strangers := asked - {"resume", "partition", "ctx", "config"}:
             raise self.refused(
                 f"takes {', '.join(sorted(strangers))}, but a source can only take resume, "
-                "partition and ctx"
+                "partition, ctx and config"
             )
         if "resume" not in asked:
             raise self.refused(
@@ -224,7 +231,7 @@ class SourceDecorator:
         The handler is an async generator that yields `(value, position)` pairs. It must take
         `resume`, which is None on the first run, and may take `partition` and `ctx`. A position is
         committed automatically when its record and all earlier ones are acknowledged;
-        `Source.ended` registers a callback for that.
+        `Source.ended` registers a callback for that. Like a transform, a source may take `config`.
 
         With `stable_offsets`, the value may be a table: a `pyarrow.Table` or `RecordBatch`, or a
         Polars or pandas `DataFrame`. Its position is the offset of its first row, which the others

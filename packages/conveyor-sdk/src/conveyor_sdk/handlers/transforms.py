@@ -282,9 +282,7 @@ class Transform(CalledService):
     def _arguments(
         self, request: TransformRequest, traceparent: str, given: Mapping[str, object]
     ) -> Arguments:
-        return Arguments(
-            self.input.wants_context, request.call, request.lineage, traceparent, given=given
-        )
+        return Arguments(self, request.call, request.lineage, traceparent, given=given)
 
     async def _singles(
         self, request: TransformRequest, arguments: Arguments, outputs: Outputs, time: CallTime

@@ -4,10 +4,11 @@
 assert run_pipeline(orders, priced, save).dead_letters == []
 ```
 
-`run_pipeline` also supports several sources, virtual time, out-of-order records and crashes.
+`run_pipeline` also supports manifests, several sources, virtual time, disorder and crashes.
 """
 
-from conveyor_sdk.testing.pipeline import run_pipeline, run_pipeline_async, source_of
+from conveyor_sdk.testing.fixtures import source_of
+from conveyor_sdk.testing.pipeline import run_pipeline, run_pipeline_async
 from conveyor_sdk.testing.repeats import NotRepeatable
 from conveyor_sdk.testing.results import PIPELINE, DeadLetter, PipelineRun
 

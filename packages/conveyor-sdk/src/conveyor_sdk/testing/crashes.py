@@ -14,10 +14,10 @@ from enum import Enum, auto
 from unittest.mock import patch
 
 from conveyor_sdk.destinations.database import Database, Transaction
-from conveyor_sdk.handlers.calls.called_service import CalledService
 from conveyor_sdk.handlers.transactional.database_service import DatabaseService
 from conveyor_sdk.handlers.transactional.database_transforms import DatabaseTransform
 from conveyor_sdk.testing.scenario import Scenario
+from conveyor_sdk.testing.topology import Stage
 
 IN_A_ROW_MAX = 2
 """The maximum number of consecutive crashes of a stage before records must be acknowledged."""
@@ -35,15 +35,15 @@ class _Moment(Enum):
 class Crashes:
     """Decides in which calls the services crash."""
 
-    def __init__(self, stages: Sequence[CalledService], scenario: Scenario) -> None:
-        self._stages = stages
+    def __init__(self, stages: Sequence[Stage], scenario: Scenario) -> None:
+        self._services = [stage.service for stage in stages]
         self._share = scenario.crashes
         self._chance = scenario.chance("crashes")
         self._owed = {stage: list(_Moment) for stage in stages}
         """Each stage first gets one crash of each kind, so that even a small test has them."""
-        self._in_a_row: Counter[CalledService] = Counter()
+        self._in_a_row: Counter[Stage] = Counter()
 
-    async def answer(self, stage: CalledService, call: Callable[[], Awaitable[bytes]]) -> bytes:
+    async def answer(self, stage: Stage, call: Callable[[], Awaitable[bytes]]) -> bytes:
         """Make a call and return its response, unless it is chosen to crash.
 
         Raises:
@@ -52,13 +52,13 @@ class Crashes:
         moment = self._moment(stage)
         if moment is None:
             return await call()
-        if moment is _Moment.BEFORE_COMMIT and isinstance(stage, DatabaseService):
-            with _without_commits(stage.database):
+        if moment is _Moment.BEFORE_COMMIT and isinstance(stage.service, DatabaseService):
+            with _without_commits(stage.service.database):
                 await call()
         else:
             await call()
         self._in_a_row[stage] += 1
-        for one in self._stages:
+        for one in self._services:
             if isinstance(one, DatabaseService):
                 one.database.abandon()
             if isinstance(one, DatabaseTransform):
@@ -69,7 +69,7 @@ class Crashes:
         """Record that records were acknowledged."""
         self._in_a_row.clear()
 
-    def _moment(self, stage: CalledService) -> _Moment | None:
+    def _moment(self, stage: Stage) -> _Moment | None:
         if not self._share or self._in_a_row[stage] >= IN_A_ROW_MAX:
             return None
         if self._owed[stage]:

@@ -1,28 +1,32 @@
-"""`run_pipeline` and `source_of`, the entry points for testing services."""
+"""`run_pipeline`, the entry point for testing services and manifests."""
 
 from __future__ import annotations
 
 import asyncio
-import secrets
 import sys
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import AsyncExitStack
 from datetime import timedelta
+from os import PathLike
+from pathlib import Path
+from secrets import randbelow
 from time import time_ns
 from typing import Literal
 
-from conveyor_sdk.errors import SdkError
-from conveyor_sdk.handlers.calls.called_service import CalledService
-from conveyor_sdk.handlers.sinks import Sink
-from conveyor_sdk.handlers.sources import Source, source
+from conveyor_sdk.errors import ConfigError, SdkError
+from conveyor_sdk.handlers.definition import Service
+from conveyor_sdk.handlers.sources import Source
 from conveyor_sdk.state.window_kinds import microseconds
+from conveyor_sdk.testing.manifests import ManifestTest
 from conveyor_sdk.testing.results import PipelineRun
 from conveyor_sdk.testing.run import Run
 from conveyor_sdk.testing.scenario import Scenario
-from conveyor_sdk.testing.table_rows import table_outputs
+from conveyor_sdk.testing.topology import Stage, in_line
 
 Duration = float | str | timedelta
 """A number of seconds, or a string such as `"10s"`."""
 
+ATTEMPTS = 5
 BATCH_RECORDS = 1_000
 BATCH_RECORDS_BY_CHANCE = 10
 """The batch limit in randomized runs. It is small so that a small test still makes many calls."""
@@ -30,25 +34,23 @@ OUT_OF_ORDER_S = 5.0
 """The default of a stage's `watermark.maxOutOfOrderness`."""
 IDLE_TIMEOUT_S = 60.0
 """The default of a stage's `watermark.idleTimeout`."""
-
-
-def source_of(values: Iterable[object], *, name: str = "values") -> Source:
-    """Return a bounded source of the given values, with their indexes as stable offsets."""
-    listed = list(values)
-
-    async def give(resume: int | None) -> AsyncIterator[tuple[object, int]]:
-        for offset in range(resume or 0, len(listed)):
-            yield listed[offset], offset
-
-    return source(name=name, bounded=True, stable_offsets=True)(give)
+_SET_BY_MANIFEST = (
+    ("attempts", ATTEMPTS, "retry.attempts"),
+    ("config", None, "a stage's config"),
+    ("max_out_of_orderness", OUT_OF_ORDER_S, "watermark.maxOutOfOrderness"),
+    ("idle_timeout", IDLE_TIMEOUT_S, "watermark.idleTimeout"),
+    ("tick", 0, "a clock source"),
+    ("order", "none", "an edge's order"),
+)
+"""The arguments that a manifest replaces, each with its default and its replacement."""
 
 
 def run_pipeline(
-    origin: Source | Sequence[Source],
-    *stages: CalledService,
+    origin: Source | Sequence[Source] | str | PathLike[str],
+    *stages: Service,
     resume: Mapping[str, object] | None = None,
     records: int | None = None,
-    attempts: int = 5,
+    attempts: int = ATTEMPTS,
     duplicate: bool = False,
     config: Mapping[str, str] | None = None,
     batch: int | None = None,
@@ -61,6 +63,9 @@ def run_pipeline(
     seed: int | None = None,
     fresh: bool = False,
     order: Literal["none", "key", "partition"] = "none",
+    fixtures: Mapping[str, object] | None = None,
+    secrets: Mapping[str, str] | None = None,
+    pipeline: str | None = None,
 ) -> PipelineRun:
     """Run services as a pipeline in this process, and return what happened to the records.
 
@@ -68,6 +73,11 @@ def run_pipeline(
     def test_orders_are_priced():
         result = run_pipeline(source_of([{"qty": 2, "price": 3}]), priced)
         assert result.written == [{"qty": 2, "price": 3, "total": 6}]
+
+
+    def test_the_manifest():
+        result = run_pipeline("shop.yaml", priced, fixtures={"orders": [{"qty": 2, "price": 3}]})
+        assert len(result.written_to["warehouse"]) == 1
     ```
 
     See `run_pipeline_async` for the arguments, and use it in async tests.
@@ -91,16 +101,19 @@ def run_pipeline(
             seed=seed,
             fresh=fresh,
             order=order,
+            fixtures=fixtures,
+            secrets=secrets,
+            pipeline=pipeline,
         )
     )
 
 
 async def run_pipeline_async(
-    origin: Source | Sequence[Source],
-    *stages: CalledService,
+    origin: Source | Sequence[Source] | str | PathLike[str],
+    *stages: Service,
     resume: Mapping[str, object] | None = None,
     records: int | None = None,
-    attempts: int = 5,
+    attempts: int = ATTEMPTS,
     duplicate: bool = False,
     config: Mapping[str, str] | None = None,
     batch: int | None = None,
@@ -113,6 +126,9 @@ async def run_pipeline_async(
     seed: int | None = None,
     fresh: bool = False,
     order: Literal["none", "key", "partition"] = "none",
+    fixtures: Mapping[str, object] | None = None,
+    secrets: Mapping[str, str] | None = None,
+    pipeline: str | None = None,
 ) -> PipelineRun:
     """Run services as a pipeline until its sources are finished.
 
@@ -122,15 +138,18 @@ async def run_pipeline_async(
 
     Args:
         origin: The source, or a list of sources that all feed the first stage. The source whose
-            next record has the earliest event time goes first.
-        *stages: The transforms in order, optionally followed by a sink.
+            next record has the earliest event time goes first. Or the path of a manifest, or of a
+            directory of manifests, which then sets `attempts`, `config`, `max_out_of_orderness`,
+            `idle_timeout`, `tick` and `order` for each stage.
+        *stages: The transforms and lookups in order, optionally followed by a sink. With a
+            manifest, the services that it names, in any order.
         resume: The position to resume from for each partition, as the source yields it. With stable
             offsets, this is the first offset to read. With several sources, a partition is named
             `SOURCE/PARTITION`.
         records: Stop after this many records of each source. Required for unbounded sources.
         attempts: The number of attempts before a record is dead-lettered.
         duplicate: Deliver every batch twice to the sink and to stateful transforms.
-        config: The value of `ctx.config`.
+        config: The `config` of every stage.
         batch: The maximum number of records per batch. Defaults to 1,000. With `crashes` or
             `disorder`, batch sizes are random and the maximum defaults to 10.
         max_out_of_orderness: How far the watermark stays behind the event time.
@@ -151,68 +170,89 @@ async def run_pipeline_async(
             Rows in your own tables are kept. A transform that names no database always starts
             fresh, in a temporary one.
         order: The `order` of every edge. With `"key"`, tables are split by key as in a cluster.
+        fixtures: Replacements for a manifest's stages, by stage ID: a list of values for a source,
+            a mapping for a lookup, None for a sink that only collects, or another service. Sink
+            connectors only collect by default.
+        secrets: The values of a manifest's secret references, as in `{"env:PASSWORD": "test"}`.
+        pipeline: The name of the pipeline to run, if the manifests have several.
 
     Returns:
         What happened to the records. Each is counted once, however often it was delivered.
 
     Raises:
         SdkError: The stages do not form a pipeline, an unbounded source has no `records` limit, an
-            argument is invalid, or `tick` or `disorder` is used with a record that has no event
-            time.
+            argument, the manifest or a `config` is invalid, or `tick` or `disorder` is used with a
+            record that has no event time.
         NotRepeatable: With `crashes`, a stateless transform was not deterministic.
     """
-    sources = [origin] if isinstance(origin, Source) else list(origin)
-    _check_pipeline(sources, stages, records)
     disorder_us = _microseconds("disorder", disorder)
     by_chance = bool(crashes or disorder_us)
     if batch is None:
         batch = BATCH_RECORDS_BY_CHANCE if by_chance else BATCH_RECORDS
-    scenario = Scenario(
-        resume=resume or {},
-        records=records,
-        attempts=attempts,
-        duplicate=duplicate,
-        config=dict(config or {}),
-        batch=batch,
-        out_of_order_us=_microseconds("max_out_of_orderness", max_out_of_orderness),
-        idle_us=_microseconds("idle_timeout", idle_timeout),
-        tick_us=_microseconds("tick", tick),
-        silence_us=_microseconds("silence", silence),
-        disorder_us=disorder_us,
-        crashes=crashes,
-        seed=(secrets.randbelow(10**6) if seed is None else seed) if by_chance else None,
-        incarnation=time_ns() if fresh else 0,
-        table_outputs=table_outputs(sources, stages, order),
-    )
-    if not by_chance:
-        return await Run(sources, stages, scenario).to_end()
+    async with AsyncExitStack() as resources:
+        if isinstance(origin, str | PathLike):
+            _reject_settings(attempts, config, max_out_of_orderness, idle_timeout, tick, order)
+            test = ManifestTest(Path(origin), pipeline, stages, fixtures or {}, secrets or {})
+            topology = await test.stages(resources)
+        elif fixtures or secrets or pipeline:
+            raise SdkError("fixtures=, secrets= and pipeline= need a manifest; pass its path first")
+        else:
+            like = Stage("", None, dict(config or {}), attempts)
+            like.out_of_order_us = _microseconds("max_out_of_orderness", max_out_of_orderness)
+            like.idle_us = _microseconds("idle_timeout", idle_timeout)
+            sources = [origin] if isinstance(origin, Source) else list(origin)
+            topology = in_line(sources, stages, like, order, _microseconds("tick", tick))
+        _check_stages(topology, records)
+        scenario = Scenario(
+            resume=resume or {},
+            records=records,
+            duplicate=duplicate,
+            batch=batch,
+            tick_us=max(stage.tick_us for stage in topology),
+            silence_us=_microseconds("silence", silence),
+            disorder_us=disorder_us,
+            crashes=crashes,
+            seed=(randbelow(10**6) if seed is None else seed) if by_chance else None,
+            incarnation=time_ns() if fresh else 0,
+        )
+        return await _run(topology, scenario)
+
+
+async def _run(stages: Sequence[Stage], scenario: Scenario) -> PipelineRun:
+    if scenario.seed is None:
+        return await Run(stages, scenario).to_end()
     again = f"run_pipeline(..., seed={scenario.seed}) repeats this run"
     # Print it now, because the failure is usually a later assertion in the test.
     sys.stderr.write(f"{again}\n")
     try:
-        return await Run(sources, stages, scenario).to_end()
+        return await Run(stages, scenario).to_end()
     except Exception as error:
         error.add_note(again)
         raise
 
 
-def _check_pipeline(
-    sources: Sequence[Source], stages: Sequence[CalledService], records: int | None
-) -> None:
-    for stage in stages[:-1]:
-        if isinstance(stage, Sink):
-            raise SdkError(f"sink {stage.name} must be the last stage of the pipeline")
-    if not sources:
-        raise SdkError("the list of sources is empty")
-    names = [one.name for one in sources]
-    for one in sources:
-        if not one.bounded and records is None:
-            raise SdkError(f"source {one.name} is not bounded; pass records= to limit the run")
-        if names.count(one.name) > 1:
-            raise SdkError(
-                f"several sources are named {one.name}; give each its own name, for example with "
-                "source_of(values, name=...)"
-            )
+def _reject_settings(*values: object) -> None:
+    """Reject the arguments that a manifest replaces, given in the order of `_SET_BY_MANIFEST`."""
+    for (name, default, key), value in zip(_SET_BY_MANIFEST, values, strict=True):
+        if value != default:
+            raise SdkError(f"{name}= cannot be used with a manifest; use {key} in the manifest")
+
+
+def _check_stages(stages: Sequence[Stage], records: int | None) -> None:
+    clocks = [stage.name for stage in stages if stage.tick_us]
+    if len(clocks) > 1 or not any(isinstance(stage.service, Source) for stage in stages):
+        raise SdkError(
+            "a test can run one clock, whose time comes from the records of other sources; "
+            f"replace {clocks[-1]} with a fixture"
+        )
+    for stage in stages:
+        if isinstance(stage.service, Source) and not stage.service.bounded and records is None:
+            raise SdkError(f"source {stage.name} is not bounded; pass records= to limit the run")
+        try:
+            if stage.service is not None:
+                stage.service.config_argument(stage.config)
+        except ConfigError as error:
+            raise ConfigError(f"stage {stage.name}: config: {error}") from None
 
 
 def _microseconds(name: str, duration: Duration) -> int:

@@ -11,8 +11,8 @@ import json
 
 from conveyor_sdk.carrier import LINEAGE_BYTES, Frame, TransformAnswer
 from conveyor_sdk.errors import SdkError
-from conveyor_sdk.handlers.calls.called_service import CalledService
 from conveyor_sdk.testing.table_rows import rows_of
+from conveyor_sdk.testing.topology import Stage, takes_tables
 from conveyor_sdk.wire import closed_pb2, record_pb2
 
 SHOWN_CHARACTERS_MAX = 300
@@ -31,7 +31,7 @@ class FirstAnswers:
     def __init__(self) -> None:
         self._known: dict[tuple[str, bytes], _Outputs] = {}
 
-    def compare(self, stage: CalledService, inputs: Frame, answer: TransformAnswer) -> None:
+    def compare(self, stage: Stage, inputs: Frame, answer: TransformAnswer) -> None:
         """Compare a response with earlier ones for the same records, ignoring failed records.
 
         Raises:
@@ -40,7 +40,7 @@ class FirstAnswers:
         made: list[_Outputs] = [[] for _ in range(inputs.count)]
         for place, record in enumerate(closed_pb2.RecordRun.FromString(answer.body).records):
             route = answer.routes[place] if answer.routes else ""
-            if record.HasField("table") or stage.input.table is not None:
+            if record.HasField("table") or takes_tables(stage.service):
                 _normalize(record)
             made[answer.parents[place]].append((record, route))
         failed, lineages = {failure.index for failure in answer.failures}, inputs.lineage()

@@ -15,7 +15,7 @@ class DeadLetter:
     """A record that was dead-lettered during a test run.
 
     Attributes:
-        stage: The name of the service in which it failed.
+        stage: The ID of the stage in which it failed. Without a manifest, the service's name.
         payload: The payload that the service received. Empty for a value that the source could not
             encode, and the original bytes for `Unreadable` input.
         reason: The reason for the last failure.
@@ -40,9 +40,11 @@ class PipelineRun:
 
     Attributes:
         records_read: The number of records that the sources produced.
-        filtered: The number of transform inputs that had no output and did not fail.
-        written: The values that the sink accepted, or that left the last transform. JSON payloads
+        filtered: The number of transform inputs that had no output and did not fail, and of
+            records that matched no edge.
+        written: The values that the sinks accepted, or that left the last transform. JSON payloads
             are decoded, and each row of a table is a dictionary of Python values.
+        written_to: The same values by the stage ID of their sink.
         dead_letters: The records that failed, and the values that could not be encoded.
         oversize: The records that exceeded the size limit, as the source reported them.
         positions: The committed position of each partition that was read. With several sources, a
@@ -63,3 +65,4 @@ class PipelineRun:
     crashes: int = 0
     seed: int | None = None
     backlogs: dict[str, int] = field(default_factory=dict)
+    written_to: dict[str, list[object]] = field(default_factory=dict)

@@ -19,24 +19,29 @@ from conveyor_sdk.testing.scenario import Scenario
 from conveyor_sdk.testing.source_reader import SourceReader
 from conveyor_sdk.testing.stages import Stages
 from conveyor_sdk.testing.temporary_states import temporary_states
+from conveyor_sdk.testing.topology import Stage
 from conveyor_sdk.testing.virtual_time import VirtualTime, tick_at
 
 
 class Run:
     """Plays the role of all sidecars, one batch at a time."""
 
-    def __init__(
-        self, sources: Sequence[Source], stages: Sequence[CalledService], scenario: Scenario
-    ) -> None:
-        self._result = result = PipelineRun(seed=scenario.seed)
+    def __init__(self, stages: Sequence[Stage], scenario: Scenario) -> None:
+        sinks = [one.name for one in stages if one.name and not one.edges]
+        sources = [one for one in stages if isinstance(one.service, Source)]
+        self._result = result = PipelineRun(
+            seed=scenario.seed, written_to={one: [] for one in sinks}
+        )
         self._scenario = scenario
-        self._services = stages
-        self._workers = workers = Workers([*sources, *stages])
+        self._topology = stages
+        self._clock = next((one for one in stages if one.tick_us), None)
+        self._services = list(dict.fromkeys(one.service for one in stages if one.service))
+        self._workers = workers = Workers(self._services)
         self._readers = [
             SourceReader(one, scenario, workers, result, f"{one.name}/" if len(sources) > 1 else "")
             for one in sources
         ]
-        self._time = VirtualTime(self._readers, scenario)
+        self._time = VirtualTime(stages, self._readers, scenario)
         self._stages = Stages(stages, scenario, workers, self._time, result)
         self._chance = scenario.chance("batches")
 
@@ -49,12 +54,13 @@ class Run:
             afterwards.callback(self._workers.close)
             for reader in self._readers:
                 afterwards.push_async_callback(reader.close)
-            for stage in self._services:
-                if (await stage.describe()).hears_of_end:
+            for stage in self._topology:
+                service = stage.service
+                if isinstance(service, CalledService) and (await service.describe()).hears_of_end:
                     self._stages.ends[stage] = None
             while await self._step():
                 pass
-            if self._scenario.records is None and not self._scenario.tick_us:
+            if self._scenario.records is None:
                 await self._end()
         return self._result
 
@@ -68,7 +74,8 @@ class Run:
         self._time.advance()
         tick = self._time.next_tick(first)
         if tick is not None and (first is None or tick <= first):
-            await self._until_ended(tick_at(tick))
+            assert self._clock is not None
+            await self._until_ended(tick_at(tick, self._clock), self._clock)
             self._time.ticked(tick)
         elif waiting:
             reader = min(waiting, key=waiting.__getitem__)
@@ -85,7 +92,7 @@ class Run:
             most = self._scenario.batch
             count = most if self._scenario.seed is None else self._chance.randint(1, most)
             arrivals = await reader.take(count, until)
-            if await self._stages.carry(reader.frame_of(arrivals)):
+            if await self._stages.carry(reader.frame_of(arrivals), reader.stage):
                 await reader.ended(arrivals)
                 lost -= {one.number for one in arrivals}
             else:
@@ -96,20 +103,21 @@ class Run:
 
     async def _end(self) -> None:
         """Send the end of input to each stage with `at_end`, until it emits nothing more."""
-        stages, body = self._stages, end_of_input(self._time.watermark)
-        for place, stage in enumerate(self._services):
-            if stage not in stages.ends:
+        stages = self._stages
+        for stage in self._topology:
+            if stage not in stages.ends or self._clock in stage.upstream:  # A clock never ends.
                 continue
+            body = end_of_input(self._time.watermarks.get(stage))
             # A new term, because the state may have seen the end of input in an earlier run.
             origin = Origin(PIPELINE, stage.name, "0", term=time_ns())
             number, stages.gave, stages.ending = 0, True, stage
             while stages.gave:
                 stages.gave = False
                 frame = from_records(body, write_u32([len(body)]), origin, [number])
-                await self._until_ended(frame, place)
+                await self._until_ended(frame, stage)
                 number += 1
             del stages.ends[stage]
 
-    async def _until_ended(self, frame: Frame, place: int = 0) -> None:
-        while not await self._stages.carry(frame, place):
+    async def _until_ended(self, frame: Frame, stage: Stage) -> None:
+        while not await self._stages.carry(frame, stage):
             pass

@@ -28,6 +28,7 @@ from conveyor_sdk.errors import SdkError
 from conveyor_sdk.handlers.sources import Source
 from conveyor_sdk.testing.results import PIPELINE, DeadLetter, PipelineRun
 from conveyor_sdk.testing.scenario import Scenario
+from conveyor_sdk.testing.topology import Stage
 from conveyor_sdk.wire import closed_pb2, record_pb2, source_pb2, tables_pb2
 
 MESSAGES_MAX = 16
@@ -82,7 +83,9 @@ class Arrival(NamedTuple):
 class _OpenPartition:
     """The stream of one partition."""
 
-    def __init__(self, stream_of: Source, scenario: Scenario, workers: Workers, name: str) -> None:
+    def __init__(
+        self, stream_of: Source, call: record_pb2.Call, workers: Workers, name: str
+    ) -> None:
         self.name = name
         self.committed = b""
         self.read = 0
@@ -91,8 +94,7 @@ class _OpenPartition:
         self.batches: deque[_SourceBatch] = deque()  # Bounded by the disorder.
         self.requests: asyncio.Queue[source_pb2.ReadRequest | None] = asyncio.Queue(MESSAGES_MAX)
         self.answers: asyncio.Queue[bytes] = asyncio.Queue(MESSAGES_MAX)
-        context = context_of(scenario.call(stream_of.name, 1))
-        stream = SourceStream(stream_of, context, self.answers.put, workers.run)
+        stream = SourceStream(stream_of, context_of(call), self.answers.put, workers.run)
         self._serving = asyncio.create_task(stream.run(self._asked()))
 
     async def _asked(self) -> AsyncIterator[source_pb2.ReadRequest]:
@@ -112,7 +114,7 @@ class SourceReader:
     """Provides the records of one source in arrival order.
 
     Args:
-        source: The source to read.
+        stage: The stage of the source to read.
         scenario: The parameters of the run.
         workers: Runs the source's `ended` callback.
         result: Receives the record counts and the positions.
@@ -126,18 +128,20 @@ class SourceReader:
     """
 
     def __init__(
-        self, source: Source, scenario: Scenario, workers: Workers, result: PipelineRun, prefix: str
+        self, stage: Stage, scenario: Scenario, workers: Workers, result: PipelineRun, prefix: str
     ) -> None:
+        assert isinstance(stage.service, Source)
+        self.stage = stage
         self.reached: int | None = None
         self.last_arrival: int | None = None
         self.is_finished = False
         self._has_crashed = False
-        self._source = source
+        self._source = stage.service
         self._scenario = scenario
         self._workers = workers
         self._result = result
         self._prefix = prefix
-        self._chance = scenario.chance(f"disorder of {source.name}")
+        self._chance = scenario.chance(f"disorder of {stage.name}")
         self._unopened: list[str] | None = None
         self._partition: _OpenPartition | None = None
         self._waiting: list[Arrival] = []
@@ -151,7 +155,7 @@ class SourceReader:
         """The origin of the records that were taken last."""
         assert self._partition is not None
         term = 0 if self._source.stable_offsets else 1
-        return Origin(PIPELINE, self._source.name, self._partition.name, term=term)
+        return Origin(PIPELINE, self.stage.name, self._partition.name, term=term)
 
     def frame_of(self, arrivals: Sequence[Arrival]) -> Frame:
         """Return the frame of the records that were taken last."""
@@ -238,12 +242,12 @@ class SourceReader:
     async def _opened(
         self, name: str, position: bytes, plan: tables_pb2.CutPlan | None
     ) -> _OpenPartition:
-        partition = _OpenPartition(self._source, self._scenario, self._workers, name)
+        call = self._scenario.call(self.stage, 1)
+        partition = _OpenPartition(self._source, call, self._workers, name)
         partition.committed = position
         opening = source_pb2.OpenPartition(
             partition=name, resume=position, committed=position, assignment_term=1, cut_plan=plan
         )
-        call = self._scenario.call(self._source.name, 1)
         first = source_pb2.ReadRequest(open=opening, call=call, understands=_FEATURES)
         await partition.requests.put(first)
         return partition
@@ -276,7 +280,7 @@ class SourceReader:
             one.offset not in again or (again[one.offset][1] or 1) != (one.rows or 1)
             for one in self._waiting
         ):
-            raise SdkError(f"source {self._source.name} cannot be replayed after a crash: {why}")
+            raise SdkError(f"source {self.stage.name} cannot be replayed after a crash: {why}")
         self._waiting = [
             one._replace(body=again[one.offset][0], rows=again[one.offset][1])
             for one in self._waiting
@@ -330,7 +334,7 @@ class SourceReader:
         for unsent in batch.oversize:
             if unsent.reason:
                 payload = record_pb2.Record.FromString(unsent.record).payload
-                letter = DeadLetter(self._source.name, payload, unsent.reason, unsent.detail, 0)
+                letter = DeadLetter(self.stage.name, payload, unsent.reason, unsent.detail, 0)
                 self._result.dead_letters.append(letter)
             else:
                 self._result.oversize.append(unsent)
@@ -361,7 +365,7 @@ class SourceReader:
             self._latest = max(self._latest, event_time)
         elif disorder or self._scenario.tick_us:
             raise SdkError(
-                f"a record of source {self._source.name} has no event time, which disorder and "
+                f"a record of source {self.stage.name} has no event time, which disorder and "
                 "tick need; yield Record(value, event_time=...)"
             )
         return self._latest + (self._chance.randrange(disorder) if disorder else 0)

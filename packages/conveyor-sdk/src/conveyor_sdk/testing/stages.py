@@ -1,4 +1,4 @@
-"""Passes records through the transforms to the sink, as their sidecars would.
+"""Passes records along the edges to the sinks, as the sidecars would.
 
 The codec and the serialized requests are the same as in a cluster. Failed records are retried and
 finally dead-lettered.
@@ -21,26 +21,36 @@ from conveyor_sdk.carrier import (
     split_transform_response,
 )
 from conveyor_sdk.carrier.dead_letter_routes import is_dead_letter, reason_and_detail
-from conveyor_sdk.errors import CodecError
+from conveyor_sdk.carrier.edge_selection import select_for_edges
+from conveyor_sdk.errors import CodecError, SdkError
 from conveyor_sdk.handlers.calls.called_service import CalledService
 from conveyor_sdk.handlers.calls.record_requests import SinkRequest, TransformRequest
+from conveyor_sdk.handlers.lookups import Lookup
+from conveyor_sdk.handlers.sinks import Sink
 from conveyor_sdk.handlers.transactional.database_service import DatabaseService
 from conveyor_sdk.handlers.transforms import Transform
 from conveyor_sdk.testing.crashes import Crashed, Crashes
+from conveyor_sdk.testing.lookups import enriched
+from conveyor_sdk.testing.ordering import in_order, overtakers
 from conveyor_sdk.testing.repeats import FirstAnswers
 from conveyor_sdk.testing.results import DeadLetter, PipelineRun
 from conveyor_sdk.testing.scenario import Scenario
 from conveyor_sdk.testing.table_rows import records_of, row_count, rows_of, with_skipped
+from conveyor_sdk.testing.topology import Stage
 from conveyor_sdk.testing.virtual_time import VirtualTime
 from conveyor_sdk.values.codec import decode_json
 from conveyor_sdk.wire import record_pb2, sink_pb2
+from conveyor_sdk.wire.tables_pb2 import TABLE_OUTPUT_BY_KEY
 
 BUSY_TRIES_MAX = 100
 _UNCOUNTED = (record_pb2.FAILURE_KIND_BUSY, record_pb2.FAILURE_KIND_ROWS)
 
+_Unfinished = tuple[Sequence[record_pb2.Failure], set[int]]
+"""The failures of a call, and the indexes of the records that must follow failed ones."""
+
 
 class Stages:
-    """The transforms and the sink of a run.
+    """The transforms, lookups and sinks of a run.
 
     Attributes:
         ends: The stages that await the end of input, each with the time up to which it has emitted
@@ -51,33 +61,32 @@ class Stages:
 
     def __init__(
         self,
-        stages: Sequence[CalledService],
+        stages: Sequence[Stage],
         scenario: Scenario,
         workers: Workers,
         time: VirtualTime,
         result: PipelineRun,
     ) -> None:
-        self.ends: dict[CalledService, int | None] = {}
+        self.ends: dict[Stage, int | None] = {}
         self.gave = False
-        self.ending: CalledService | None = None
-        self._stages = stages
+        self.ending: Stage | None = None
         self._scenario = scenario
         self._workers = workers
         self._time = time
         self._result = result
         self._crashes = Crashes(stages, scenario)
         self._first_answers = FirstAnswers()
-        self._given_out: dict[CalledService, int] = {}
+        self._given_out: dict[Stage, int] = {}
         """Like `ends`, but including the records in flight."""
-        self._holds: dict[CalledService, int | None] = {}
+        self._holds: dict[Stage, int | None] = {}
         """Like `ends`, for transforms that have windows and no `at_end`."""
         self._under_way = PipelineRun()
         """The results so far of the records in flight."""
-        self._bad_rows: dict[tuple[CalledService, bytes], set[int]] = {}
+        self._bad_rows: dict[tuple[Stage, bytes], set[int]] = {}
         """The dead-lettered rows by stage and table ID. Like dead letters, they survive a crash."""
 
-    async def carry(self, frame: Frame, place: int = 0) -> bool:
-        """Pass records through the stages from index `place` on.
+    async def carry(self, frame: Frame, stage: Stage) -> bool:
+        """Pass a source's records, or another stage's end of input, through the pipeline.
 
         Returns:
             Whether the records were acknowledged. After a crash none are, and all must be
@@ -85,37 +94,59 @@ class Stages:
         """
         self._given_out, self._under_way = {}, PipelineRun()
         try:
-            await self._through(place, frame)
+            await (self._deliver(stage, frame) if stage.upstream else self._send(stage, frame))
         except Crashed:
             self._result.crashes += 1
             return False
         self._crashes.ended()
-        for stage, until in self._given_out.items():
-            (self.ends if stage in self.ends else self._holds)[stage] = until or None
+        for one, until in self._given_out.items():
+            (self.ends if one in self.ends else self._holds)[one] = until or None
         self._result.filtered += self._under_way.filtered
         self._result.written += self._under_way.written
+        for sink, values in self._under_way.written_to.items():
+            self._result.written_to[sink] += values
         self._result.dead_letters += self._under_way.dead_letters
         return True
 
-    async def _through(self, place: int, frame: Frame, attempt: int = 1) -> None:
-        """Pass a frame through the stages from `place` on. `attempt` applies to the first."""
-        if not frame.count:
+    async def _send(self, stage: Stage, frame: Frame, routes: Sequence[str] = ()) -> None:
+        """Send a stage's outputs along the edges that select them."""
+        routes = routes if stage.follows_routes else ()
+        consumers = [edge.consumer for edge in stage.edges]
+        if unknown := {*routes} - {"", *consumers}:
+            raise SdkError(
+                f"stage {stage.name} routes an output to {min(unknown)!r}, but its edges lead to "
+                f"{', '.join(consumers)}; add that edge, or fix the route"
+            )
+        unrouted = set(range(frame.count))
+        for number, places in select_for_edges(frame, routes, stage.edges) if frame.count else ():
+            edge, part = stage.edges[number], frame if places is None else frame.select(places)
+            unrouted = set() if places is None else unrouted.difference(places)
+            await self._deliver(edge.to, in_order(part, edge.order))
+        self._under_way.filtered += frame.rows_at(unrouted)
+
+    async def _deliver(self, stage: Stage, frame: Frame) -> None:
+        """Pass records through a stage and everything downstream of it."""
+        if stage.service is None:
+            self._written(frame, stage)
             return
-        if place == len(self._stages):
-            self._written(frame, None)
-            return
-        stage, attempts = self._stages[place], self._scenario.attempts
-        busy = 0
+        for part in frame.split(*stage.batch) if stage.batch else [frame]:
+            left = part
+            while held := await self._through(stage, left):
+                left = left.select(held)
+
+    async def _through(self, stage: Stage, frame: Frame, attempt: int = 1) -> list[int]:
+        """Retry records until they are acknowledged. Return those that ordering has held back."""
+        handle = self._sink if isinstance(stage.service, Sink) else self._transform
+        attempts, busy, places = stage.attempts, 0, list(range(frame.count))
+        held: list[int] = []
         while frame.count:
-            if isinstance(stage, Transform):
-                failures, outputs = await self._transform(stage, frame, attempt)
-                await self._through(place + 1, outputs)
-            else:
-                failures = await self._sink(stage, frame, attempt)
+            failures, later = await handle(stage, frame, attempt)
+            held += [places[index] for index in later]
+            failures = [failure for failure in failures if failure.index not in later]
             # Records that failed together have now been retried together, so isolate them.
-            if attempt >= min(2, attempts):
+            if attempt >= min(2, attempts) and frame.count > 1:
                 for index in (failure.index for failure in failures if failure.shared):
-                    await self._through(place, frame.select([index]), min(attempt + 1, attempts))
+                    await self._through(stage, frame.select([index]), min(attempt + 1, attempts))
                 failures = [failure for failure in failures if not failure.shared]
             again = self._sort_out(stage, frame, failures, attempt, busy)
             if any(failure.kind not in _UNCOUNTED for failure in failures):
@@ -124,34 +155,50 @@ class Stages:
                 busy += 1
             if skipped := {f.index: [one.row for one in f.rows] for f in failures if f.rows}:
                 frame = with_skipped(frame, skipped)
-            frame = frame.select(again)
+            frame, places = frame.select(again), [places[index] for index in again]
+        return sorted(held)
 
-    async def _transform(
-        self, stage: Transform, frame: Frame, attempt: int
-    ) -> tuple[Sequence[record_pb2.Failure], Frame]:
-        remembers = isinstance(stage, DatabaseService)
+    async def _transform(self, stage: Stage, frame: Frame, attempt: int) -> _Unfinished:
+        remembers = isinstance(stage.service, DatabaseService)
         answered = await self._crashes.answer(stage, partial(self._call, stage, frame, attempt))
         if self._scenario.duplicate and remembers:
             answered = await self._call(stage, frame, attempt)
         answer = split_transform_response(answered)
-        if self._scenario.crashes and not remembers:
+        if self._scenario.crashes and isinstance(stage.service, Transform) and not remembers:
             self._first_answers.compare(stage, frame, answer)
             for part in frame.split((frame.count + 1) // 2, len(frame.body)):
                 again = split_transform_response(await self._call(stage, part, attempt))
                 self._first_answers.compare(stage, part, again)
         if answer.given_out_us is not None:
             self._given_out[stage] = answer.given_out_us
+        by_key = stage.table_output == TABLE_OUTPUT_BY_KEY
         outputs = derive(
-            frame, answer.body, answer.lengths, answer.parents, stage.name, rows=answer.rows
+            frame,
+            answer.body,
+            answer.lengths,
+            answer.parents,
+            stage.name,
+            rows=answer.rows,
+            by_key=by_key,
         )
-        if frame.origins[0].stage == stage.name:  # This is an end-of-input record.
+        later = overtakers(frame, answer.failures, is_last=attempt >= stage.attempts)
+        if stage is self.ending:
             self.gave = bool(outputs.count)
         else:
-            self._under_way.filtered += self._filtered(stage, frame, answer, outputs)
-        return answer.failures, self._without_dead_letters(stage, outputs, answer.routes, attempt)
+            self._under_way.filtered += self._filtered(stage, frame, answer, outputs, later)
+        routes = answer.routes or [""] * outputs.count
+        kept = [place for place, parent in enumerate(answer.parents) if parent not in later]
+        for place in kept:
+            if is_dead_letter(routes[place]):  # A window that failed to emit.
+                (one,), why = records_of(outputs.select([place])), reason_and_detail(routes[place])
+                letter = DeadLetter(stage.name, one.payload, *why, attempt, row_count(one))
+                self._under_way.dead_letters.append(letter)
+        live = [place for place in kept if not is_dead_letter(routes[place])]
+        await self._send(stage, outputs.select(live), [routes[place] for place in live])
+        return answer.failures, later
 
     def _filtered(
-        self, stage: Transform, inputs: Frame, answer: TransformAnswer, outputs: Frame
+        self, stage: Stage, inputs: Frame, answer: TransformAnswer, outputs: Frame, later: set[int]
     ) -> int:
         """Return by how many rows the inputs that did not fail exceed their outputs."""
         made: Counter[int] = Counter()
@@ -161,44 +208,29 @@ class Stages:
         return sum(
             max(0, (record.table.rows or 1) - len(dead[place]) - made[place])
             for place, record in enumerate(records_of(inputs))
-            if place not in failed
+            if place not in failed and place not in later
         )
 
-    def _dead_rows(self, stage: CalledService | None, frame: Frame) -> list[set[int]]:
+    def _dead_rows(self, stage: Stage, frame: Frame) -> list[set[int]]:
         """Return the dead-lettered rows of each record."""
-        if stage is None or not self._bad_rows:
+        if not self._bad_rows:
             return [set()] * frame.count
         return [self._bad_rows.get((stage, one), set()) for one in _ids(frame)]
 
-    def _without_dead_letters(
-        self, stage: Transform, outputs: Frame, routes: Sequence[str], attempt: int
-    ) -> Frame:
-        """Return the outputs that go downstream, dead-lettering windows that failed to emit."""
-        if not any(map(is_dead_letter, routes)):
-            return outputs
-        self._under_way.dead_letters += [
-            DeadLetter(stage.name, one.payload, *reason_and_detail(route), attempt, row_count(one))
-            for one, route in zip(records_of(outputs), routes, strict=True)
-            if is_dead_letter(route)
-        ]
-        return outputs.select([n for n, route in enumerate(routes) if not is_dead_letter(route)])
-
-    async def _sink(
-        self, stage: CalledService, frame: Frame, attempt: int
-    ) -> Sequence[record_pb2.Failure]:
+    async def _sink(self, stage: Stage, frame: Frame, attempt: int) -> _Unfinished:
         written = await self._crashes.answer(stage, partial(self._call, stage, frame, attempt))
         if self._scenario.duplicate:
             written = await self._call(stage, frame, attempt)
         failures = sink_pb2.SinkResponse.FromString(written).failures
-        if stage is self.ending:
-            return failures
-        failed = {failure.index for failure in failures}
-        self._written(frame.select([i for i in range(frame.count) if i not in failed]), stage)
-        return failures
+        later = overtakers(frame, failures, is_last=attempt >= stage.attempts)
+        if stage is not self.ending:
+            failed = {failure.index for failure in failures} | later
+            self._written(frame.select([i for i in range(frame.count) if i not in failed]), stage)
+        return failures, later
 
     def _sort_out(
         self,
-        stage: CalledService,
+        stage: Stage,
         frame: Frame,
         failures: Sequence[record_pb2.Failure],
         attempt: int,
@@ -214,7 +246,7 @@ class Stages:
                 again += [failure.index] * (len(failure.rows) < row_count(record))
                 continue
             is_busy = failure.kind == record_pb2.FAILURE_KIND_BUSY
-            retried = busy < BUSY_TRIES_MAX if is_busy else attempt < self._scenario.attempts
+            retried = busy < BUSY_TRIES_MAX if is_busy else attempt < stage.attempts
             if failure.kind != record_pb2.FAILURE_KIND_REJECT and retried:
                 again.append(failure.index)
                 continue
@@ -225,7 +257,7 @@ class Stages:
         return again
 
     def _dead_letter_rows(
-        self, stage: CalledService, table_id: bytes, failure: record_pb2.Failure, attempt: int
+        self, stage: Stage, table_id: bytes, failure: record_pb2.Failure, attempt: int
     ) -> None:
         known = self._bad_rows.setdefault((stage, table_id), set())
         for one in failure.rows:
@@ -235,34 +267,42 @@ class Stages:
                 letter = DeadLetter(stage.name, payload, one.reason, one.detail, attempt)
                 self._result.dead_letters.append(letter)
 
-    async def _call(self, stage: CalledService, frame: Frame, attempt: int) -> bytes:
-        message = self._scenario.call(stage.name, attempt)
+    async def _call(self, stage: Stage, frame: Frame, attempt: int) -> bytes:
+        service, message = stage.service, self._scenario.call(stage, attempt)
+        assert isinstance(service, CalledService)
         watermark = self._watermark(stage)
         if watermark is not None:
             message.watermark.FromMicroseconds(watermark)
-        data = service_request(encode_call(message), [frame.body], frame.lineage(), 1)
-        kind = TransformRequest if isinstance(stage, Transform) else SinkRequest
-        return await self._workers.answer(stage, partial(stage.answer, kind.parse(data)))
+        if isinstance(service, Lookup):
+            find = partial(enriched, service, message, frame, stage.miss)
+            return await self._workers.answer(service, find)
+        kind = SinkRequest if isinstance(service, Sink) else TransformRequest
+        turns = frame.key_hashes_column if kind is SinkRequest else b""
+        data = service_request(encode_call(message), [frame.body], frame.lineage(), 1, turns)
+        return await self._workers.answer(service, partial(service.answer, kind.parse(data)))
 
-    def _watermark(self, stage: CalledService) -> int | None:
+    def _watermark(self, stage: Stage) -> int | None:
         """Return a stage's watermark, held back by windows that upstream stages have yet to
         emit.
         """
-        before = self._stages[: self._stages.index(stage)]
         holds = self._holds | self.ends
-        times = [self._time.watermark, *[holds[one] for one in before if one in holds]]
+        times = [self._time.watermarks.get(stage), *map(holds.get, stage.upstream & holds.keys())]
         known = [time for time in times if time is not None]
         return min(known) if len(known) == len(times) else None
 
-    def _written(self, frame: Frame, sink: CalledService | None) -> None:
+    def _written(self, frame: Frame, sink: Stage) -> None:
+        values: list[object] = []
         for record, dead in zip(records_of(frame), self._dead_rows(sink, frame), strict=True):
             if record.HasField("table"):
-                self._under_way.written += rows_of(record.payload, dead)
+                values += rows_of(record.payload, dead)
                 continue
             try:
-                self._under_way.written.append(decode_json(record.payload))
+                values.append(decode_json(record.payload))
             except CodecError:
-                self._under_way.written.append(record.payload)
+                values.append(record.payload)
+        self._under_way.written += values
+        if sink.name:
+            self._under_way.written_to.setdefault(sink.name, []).extend(values)
 
 
 def _ids(frame: Frame) -> list[bytes]:

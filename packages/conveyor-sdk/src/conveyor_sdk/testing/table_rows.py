@@ -8,30 +8,7 @@ from typing import Any
 
 from conveyor_sdk.carrier import Frame
 from conveyor_sdk.carrier.columns import write_u32
-from conveyor_sdk.errors import SdkError
-from conveyor_sdk.handlers.calls.called_service import CalledService
-from conveyor_sdk.handlers.sources import Source
 from conveyor_sdk.wire import closed_pb2, record_pb2
-from conveyor_sdk.wire.tables_pb2 import TABLE_OUTPUT_BY_KEY, TABLE_OUTPUT_WHOLE, TableOutput
-
-
-def table_outputs(
-    sources: Sequence[Source], stages: Sequence[CalledService], order: str
-) -> dict[str, TableOutput.ValueType]:
-    """Return the services that emit tables, because no consumer needs JSON rows.
-
-    Raises:
-        SdkError: `order` is not the order of an edge.
-    """
-    if order not in ("none", "key", "partition"):
-        raise SdkError(f'order={order!r}: use "none", "key" or "partition"')
-    on_edge = TABLE_OUTPUT_BY_KEY if order == "key" else TABLE_OUTPUT_WHOLE
-    producers = [[one.name for one in sources], *([stage.name] for stage in stages)]
-    outputs = dict.fromkeys(producers[-1], TABLE_OUTPUT_WHOLE)
-    for names, consumer in zip(producers, stages, strict=False):
-        if consumer.input.table is not None:
-            outputs |= dict.fromkeys(names, on_edge)
-    return outputs
 
 
 def records_of(frame: Frame) -> Sequence[record_pb2.Record]:

@@ -12,24 +12,26 @@ from conveyor_sdk.state.window_kinds import time_of
 from conveyor_sdk.testing.results import PIPELINE
 from conveyor_sdk.testing.scenario import Scenario
 from conveyor_sdk.testing.source_reader import SourceReader
+from conveyor_sdk.testing.topology import Stage
 from conveyor_sdk.values.codec import encode
 from conveyor_sdk.wire import record_pb2
 
-CLOCK = "conveyor.clock"
-"""The stage name of ticks, which no source can have."""
 _MILLISECONDS_BEFORE_1970 = 2**46
 """Exceeds the milliseconds between the years 1 and 1970, so that no offset is negative."""
 
 
 class VirtualTime:
-    """The pipeline's watermark and its clock, in microseconds of Unix time.
+    """The watermarks and the clock, in microseconds of Unix time.
 
     Attributes:
-        watermark: The watermark, or None until it is known.
+        watermarks: For each stage, the watermark of its upstream sources, once that is known.
     """
 
-    def __init__(self, readers: Sequence[SourceReader], scenario: Scenario) -> None:
-        self.watermark: int | None = None
+    def __init__(
+        self, stages: Sequence[Stage], readers: Sequence[SourceReader], scenario: Scenario
+    ) -> None:
+        self.watermarks: dict[Stage, int] = {}
+        self._stages = stages
         self._readers = readers
         self._scenario = scenario
         self._began: int | None = None
@@ -37,17 +39,20 @@ class VirtualTime:
         self._ticked: int | None = None
 
     def advance(self) -> None:
-        """Advance the watermark to that of the slowest source."""
-        times = [reader.reached for reader in self._readers if self._holds(reader)]
-        if self._scenario.tick_us:
-            times.append(self._ticked)
-        elif not times:  # all are finished
-            found = [reader.reached for reader in self._readers if reader.reached is not None]
-            times = [max(found, default=None)]
-        known = [time for time in times if time is not None]
-        if len(known) == len(times):
-            reached = min(known) - self._scenario.out_of_order_us
-            self.watermark = reached if self.watermark is None else max(self.watermark, reached)
+        """Advance each stage's watermark to that of its slowest source."""
+        for stage in self._stages:
+            if (reached := self._reached(stage)) is not None:
+                self.watermarks[stage] = max(self.watermarks.get(stage, reached), reached)
+
+    def _reached(self, stage: Stage) -> int | None:
+        readers = [one for one in self._readers if one.stage in stage.upstream]
+        active = {one.stage: one.reached for one in readers if self._holds(one)}
+        active |= {one: self._ticked for one in stage.upstream if one.tick_us}
+        times = active or {one.stage: one.reached for one in readers}
+        known = [time - one.out_of_order_us for one, time in times.items() if time is not None]
+        if not active:
+            return max(known, default=None)
+        return min(known) if len(known) == len(active) else None
 
     def next_tick(self, next_arrival: int | None) -> int | None:
         """Return the time of the next tick, or None if there is none.
@@ -77,13 +82,13 @@ class VirtualTime:
         since = self._began if reader.last_arrival is None else reader.last_arrival
         if self._ticked is None or since is None:
             return True
-        return self._ticked - since < self._scenario.idle_us
+        return self._ticked - since < reader.stage.idle_us
 
 
-def tick_at(moment: int) -> Frame:
+def tick_at(moment: int, clock: Stage) -> Frame:
     """Return the frame that a `clock` would produce for this time."""
     record = record_pb2.Record(payload=encode(time_of(moment)), type=TICK)
     record.event_time.FromMicroseconds(moment)
     body = record_field(record.SerializeToString())
     offset = moment // 1000 + _MILLISECONDS_BEFORE_1970
-    return from_records(body, write_u32([len(body)]), Origin(PIPELINE, CLOCK, "0"), [offset])
+    return from_records(body, write_u32([len(body)]), Origin(PIPELINE, clock.name, "0"), [offset])

@@ -95,6 +95,11 @@ def maker_reading(hint: Any, numbers: Numbers) -> Maker:
     return _maker(hint, _Rules(numbers, f"A value of type {name_of(hint)}"))
 
 
+def strict_maker(hint: Any) -> Maker:
+    """Return a converter for exact numbers that rejects unexpected nulls and missing keys."""
+    return _maker(hint, _Rules(_EXACT, "", strict=True))
+
+
 def is_supported(hint: Any) -> bool:
     """Return whether the SDK can convert to the outermost type of a hint."""
     rules = _Rules(Numbers.FLOATS, "")

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Container
 
 from conveyor_registry import model
+from conveyor_registry.model.table_edges import emits_tables
 from conveyor_sdk.wire import tables_pb2
 from conveyor_sidecar.core.table import TableOutput
 
@@ -18,22 +19,10 @@ TABLE_OUTPUTS = {
     TableOutput.BY_KEY: tables_pb2.TABLE_OUTPUT_BY_KEY,
 }
 
-PER_ROW = frozenset({"key", "event_time"})
-"""The fields that differ between the rows of one table."""
-
 
 def table_output(pipeline: model.Pipeline, stage: str, accepting: Container[str]) -> TableOutput:
     """Return what a stage emits for a table, given the stages that accept tables."""
-    edges = [edge for edge in pipeline.edges if edge.from_stage == stage]
-    if not edges or not all(_carries_tables(pipeline, edge, accepting) for edge in edges):
+    if not emits_tables(pipeline, stage, accepting):
         return TableOutput.ROWS
-    keyed = any(edge.order is model.Order.KEY for edge in edges)
+    keyed = any(one.from_stage == stage and one.order is model.Order.KEY for one in pipeline.edges)
     return TableOutput.BY_KEY if keyed else TableOutput.WHOLE
-
-
-def _carries_tables(pipeline: model.Pipeline, edge: model.Edge, accepting: Container[str]) -> bool:
-    return (
-        edge.to_stage in accepting
-        and pipeline.stage(edge.to_stage).kind is not model.ServiceKind.LOOKUP
-        and (edge.when is None or PER_ROW.isdisjoint(model.parse_predicate(edge.when).fields))
-    )

@@ -148,6 +148,9 @@ class SourceStream:
     ) -> None:
         name = request.partition
         await self._close(name)
+        if problem := self._source.config_problem(self._context.config):
+            await self._say(failure_of(name, *kind_of(problem)))
+            return
         before = cancellations()
         try:
             known = await self._knows(name)
@@ -231,9 +234,13 @@ class SourceStream:
         if tell is None:
             return
         asked = inspect.signature(tell).parameters.keys()
-        takes_partition = len(asked - {"ctx"}) == 2
+        takes_partition = len(asked - {"ctx", "config"}) == 2
         if "ctx" in asked:
             tell = partial(tell, ctx=self._context)
+        if "config" in asked:
+            if self._source.config_problem(self._context.config):
+                return  # The position is repeated when the partition opens with a valid config.
+            tell = partial(tell, **self._source.config_argument(self._context.config))
         for partition, position in ended.items():
             before = cancellations()
             try:

@@ -205,7 +205,7 @@ class Arguments:
     """Builds the keyword arguments of a handler.
 
     Args:
-        wants_context: Whether the handler has a `ctx` parameter.
+        service: The called service.
         call: The call's metadata.
         lineage: The IDs of all records of the call.
         traceparent: The W3C trace context of the call, or an empty string.
@@ -217,7 +217,7 @@ class Arguments:
 
     def __init__(
         self,
-        wants_context: bool,
+        service: CalledService,
         call: record_pb2.Call,
         lineage: bytes,
         traceparent: str,
@@ -226,8 +226,11 @@ class Arguments:
     ) -> None:
         self.place: int | None = None
         self._given = given or {}
+        # Only a call without records gets here with an invalid config, and it runs no handler.
+        if service.config is not None and service.config_problem(call.config) is None:
+            self._given = {**self._given, **service.config_argument(call.config)}
         self._lineage = lineage
-        self._context = context_of(call, (), traceparent) if wants_context else None
+        self._context = context_of(call, (), traceparent) if service.input.wants_context else None
 
     @property
     def of_all(self) -> Mapping[str, Any] | None:

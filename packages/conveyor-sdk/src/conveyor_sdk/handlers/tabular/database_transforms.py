@@ -131,9 +131,8 @@ class _Changes(Work):
             if isinstance(state := given.get("state"), State):
                 others = [whole.others[one] for one in batch.inputs] if whole.others else []
                 state.record_times = RecordTimes(others, lambda: None)
-            wants_context = transform.input.wants_context
             arguments = Arguments(
-                wants_context, whole.call, whole.lineage, self._traceparent, given=given
+                transform, whole.call, whole.lineage, self._traceparent, given=given
             )
             outputs = transform._outputs(request, given)
             try:

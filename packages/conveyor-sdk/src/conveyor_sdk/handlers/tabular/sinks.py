@@ -62,7 +62,7 @@ class TableSink(TableService, Sink):
         """Handle a request and return the serialized response."""
         time.start()
         values = read_values(self.input, request)
-        arguments = Arguments(self.input.wants_context, request.call, request.lineage, traceparent)
+        arguments = Arguments(self, request.call, request.lineage, traceparent)
         work = _Writes(self, arguments)
         if self._partly_written:
             names = {place: _name_of(request, place) for place in values.indexes}
@@ -145,7 +145,7 @@ class DatabaseTableSink(TableService, DatabaseSink):
         stage = noted_stage(call)
         records = WrittenRecords(transaction, stage, lineage, request.ended, request.progress)
         left, given = records.unwritten(), {"db": transaction.connection}
-        arguments = Arguments(self.input.wants_context, call, lineage, traceparent, given=given)
+        arguments = Arguments(self, call, lineage, traceparent, given=given)
         work = _Transacted(self, arguments, transaction)
         batches = self.reader.read(request, left, errors)
         await self.run_batches(batches, _isolation(work, values, request, time), call)

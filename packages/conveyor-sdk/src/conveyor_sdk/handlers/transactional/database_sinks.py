@@ -133,9 +133,7 @@ class DatabaseSink(DatabaseService, Sink):
         )
         left = _among(values, records.unwritten(), len(request.payloads))
         given = {"db": transaction.connection}
-        arguments = Arguments(
-            self.input.wants_context, call, request.lineage, traceparent, given=given
-        )
+        arguments = Arguments(self, call, request.lineage, traceparent, given=given)
 
         async def write(value: object, places: Sequence[int]) -> None:
             unwritten_ones: Partial | None = None

@@ -119,7 +119,8 @@ class DatabaseTransform(DatabaseService, Transform):
 
         The function takes `state` and optionally `db`. All windows are closed while it runs, and it
         is called repeatedly until `closed` has returned them all. The decorator returns the
-        function unchanged, so the handler can also call it.
+        function unchanged, so the handler can also call it. It may take `config` if the handler
+        does.
 
         Raises:
             DefinitionError: The function's signature is not supported, or one is already
@@ -127,8 +128,9 @@ class DatabaseTransform(DatabaseService, Transform):
         """
         if self._at_end is not None:
             raise self.refused("it already has an at_end function")
+        offered = (*self.offered, *self.config_parameter(function))
         try:
-            self._at_end = EndHandler(self._emitting(function), self.offered)
+            self._at_end = EndHandler(self._emitting(function), offered)
         except ValueError as error:
             raise self.refused(str(error)) from error
         return function
@@ -146,8 +148,9 @@ class DatabaseTransform(DatabaseService, Transform):
         """
         if self._at_tick is not None:
             raise self.refused("it already has an at_tick function")
+        offered = (*self.offered, *self.config_parameter(function))
         try:
-            self._at_tick = StateFunction(self._emitting(function), self.offered, "at_tick")
+            self._at_tick = StateFunction(self._emitting(function), offered, "at_tick")
         except ValueError as error:
             raise self.refused(str(error)) from error
         return function
@@ -179,7 +182,13 @@ class DatabaseTransform(DatabaseService, Transform):
             self.database_name.check(transaction, request.call.database)
             known, at_end, at_tick = self._knowledge_of(request.call), self._at_end, self._at_tick
             calls = StateCalls(
-                transaction, request.call, time, known, at_end=at_end, at_tick=at_tick
+                transaction,
+                request.call,
+                time,
+                known,
+                at_end=at_end,
+                at_tick=at_tick,
+                config=self.config,
             )
             return await self._answer(calls, request, traceparent, time), calls.states
 

@@ -27,6 +27,7 @@ from conveyor_sdk.handlers.transforms import AnswerFull, Outputs
 from conveyor_sdk.state import State
 from conveyor_sdk.state.emissions import Plan
 from conveyor_sdk.state.name_kinds import KindChanged, NameKinds
+from conveyor_sdk.values.typed_config import TypedConfig
 from conveyor_sdk.wire import record_pb2
 
 logger = logging.getLogger("conveyor_sdk.state_calls")
@@ -76,6 +77,7 @@ class StateCalls:
         knowledge: What the process has cached about the stage.
         at_end: The transform's `at_end` function, if any.
         at_tick: The transform's `at_tick` function, if any.
+        config: Converts the stage's `config`, if the transform takes it.
 
     Attributes:
         states: The states whose changes were kept, except those opened at the end of input.
@@ -90,6 +92,7 @@ class StateCalls:
         *,
         at_end: EndHandler | None,
         at_tick: StateFunction | None,
+        config: TypedConfig | None,
     ) -> None:
         self.states: list[State] = []
         self.transaction = transaction
@@ -98,6 +101,7 @@ class StateCalls:
         self._knowledge = knowledge
         self._at_end = at_end
         self._at_tick = at_tick
+        self._config = config
 
     def given(self, names: Sequence[str], *, is_end: bool = False) -> Given:
         """Return the arguments for one attempt of a function.
@@ -105,6 +109,8 @@ class StateCalls:
         Each attempt gets a new `State`, so it never sees changes that were rolled back.
         """
         made: dict[str, object] = {}
+        if "config" in names and self._config is not None:
+            made["config"] = self._config.of(self._call.config)
         if "db" in names:
             made["db"] = self.transaction.connection
         if "state" in names:

@@ -14,6 +14,7 @@ from google.protobuf.message import DecodeError
 
 from conveyor_registry.model import Predicate
 from conveyor_sdk.carrier import Frame, key_hash
+from conveyor_sdk.carrier.edge_selection import matching
 from conveyor_sdk.carrier.frame import write_u64
 from conveyor_sdk.wire import closed_pb2, record_pb2
 
@@ -38,15 +39,7 @@ class RecordInspector:
     def condition(self, predicate: Predicate) -> Callable[[Frame], Sequence[int]]:
         """Return a function that gives the indexes of a frame's matching records."""
         matches = predicate.matches
-
-        def places(frame: Frame) -> Sequence[int]:
-            return [
-                place
-                for place, record in enumerate(self.of(frame.body))
-                if matches(record.key, record.type, event_time_ms(record), record.headers)
-            ]
-
-        return places
+        return lambda frame: matching(self.of(frame.body), matches)
 
     def key_hashes(self, body: bytes) -> bytes:
         """Return the u64 column of the records' key hashes."""
@@ -59,10 +52,3 @@ class RecordInspector:
                 value = hashes[key] = key_hash(key)
             column.append(value)
         return write_u64(column)
-
-
-def event_time_ms(record: record_pb2.Record) -> int:
-    """Return the event time in Unix milliseconds, or 0 if the record has none."""
-    if not record.HasField("event_time"):
-        return 0
-    return record.event_time.seconds * 1000 + record.event_time.nanos // 1_000_000
