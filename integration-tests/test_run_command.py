@@ -17,7 +17,7 @@ from harness.dev_session import left_behind
 
 from conveyor_cli.processes import LocalProcess, children_of, program, wait_until
 
-pytestmark = [pytest.mark.anyio, pytest.mark.timeout(280)]
+pytestmark = pytest.mark.timeout(280)
 
 READ = """
 import os
@@ -161,6 +161,7 @@ def test_state_is_moved_or_missed_but_never_silently_empty(project: Path) -> Non
 
 
 @pytest.mark.long
+@pytest.mark.asyncio
 async def test_every_process_is_restarted(project: Path) -> None:
     """A stream survives the kills, stops with 0, and reads its backlog with the next config."""
     append(project / ".env", "STREAM=1\nWORKERS=many\n")
@@ -197,6 +198,7 @@ def kill_child(process: LocalProcess, word: str) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.asyncio
 async def test_a_job_that_does_not_complete_never_exits_with_0(project: Path) -> None:
     """It stalls, times out, is interrupted, or cannot be loaded."""
     (project / "pipelines/words.yaml").write_text(HEAD + "spec: {source: inbox, sink: typo}")

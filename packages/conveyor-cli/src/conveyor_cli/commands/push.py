@@ -101,9 +101,7 @@ def push(
             raise click.UsageError(f"{source} and {own}/{pipeline} are in different namespaces")
         pipeline = f"{own}/{pipeline}"
 
-    sidecar = sidecar or project_sidecar()
-
-    async def run() -> None:
+    async def run(sidecar: str | None) -> None:
         client = PushClient(name, pipeline=pipeline, sidecar=sidecar)
         async with client:
             try:
@@ -124,7 +122,7 @@ def push(
             await pushing.end()
 
     try:
-        asyncio.run(run())
+        asyncio.run(run(sidecar or project_sidecar()))
     except (CommandFailed, NoRecordError, OSError, SdkError) as error:
         click.echo(pushing.summary(), err=True)
         if isinstance(error, CommandFailed):

@@ -65,7 +65,8 @@ def _text(file: Path) -> str:
         if len(data) > BYTES_MAX:
             raise ProjectError(f"{near(file)} is larger than 1 MiB; move large values to files")
         is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-        return data.decode("utf-16" if is_utf16 else "utf-8-sig")
+        # Processes receive UTF-8 even in an ASCII locale, such as cron's.
+        return os.fsdecode(data.decode("utf-16" if is_utf16 else "utf-8-sig").encode())
     except OSError as error:
         raise ProjectError(f"cannot read {near(file)}: {error.strerror}") from None
     except UnicodeDecodeError as error:

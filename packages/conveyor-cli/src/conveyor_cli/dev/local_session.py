@@ -264,7 +264,9 @@ class LocalSession(ABC):
     async def _registered(self) -> list[ServiceDescription]:
         """Return the services of this session, without the registrations of the previous one."""
         known = [one.service for one in (await self._admin.list("Service")).resources]
-        return [one.description for one in known if str(self._services.endpoints) in one.endpoint]
+        here = str(self._services.endpoints)
+        current = (one for one in known if here in one.endpoint or "unix:" not in one.endpoint)
+        return [one.description for one in current]
 
     async def _services_are_known(self) -> bool:
         """Return whether the running services and the connector host are registered."""

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from conveyor_cli.dev.project_files import (
     STATE_DIRECTORY,
+    SUFFIXES,
     contents,
     files_in,
     files_under,
@@ -19,7 +20,6 @@ from conveyor_cli.dev.project_files import (
     subdirectories,
 )
 from conveyor_cli.errors import CommandFailed
-from conveyor_config.manifest import SUFFIXES
 
 PYPROJECT = "pyproject.toml"
 _KEYS = ("services", "manifests")

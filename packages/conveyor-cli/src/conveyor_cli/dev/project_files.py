@@ -16,8 +16,8 @@ from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
 
-from conveyor_config.manifest import SUFFIXES
-
+SUFFIXES = (".yaml", ".yml", ".json")
+"""As in `conveyor_config.manifest`, which is too slow to import for every command."""
 STATE_DIRECTORY = ".conveyor"
 GENERATED_MARKER = ".conveyor-generated"
 """A file that marks its directory as the output of `conveyor generate`."""

@@ -33,6 +33,9 @@ from conveyor_operations.dead_letters.requests import list_groups, require_respo
 from conveyor_operations.dead_letters.sidecars import Wanted
 from conveyor_operations.errors import OperationError
 from conveyor_operations.identity import sidecar_channel
+from conveyor_operations.pipelines.pausing import enable
+from conveyor_registry.core.changed_ways import keeps_ways
+from conveyor_registry.model import Pipeline
 from conveyor_sdk.wire.info_pb2 import ServiceDescription
 
 START_S = 120.0
@@ -117,16 +120,17 @@ class RunSession(LocalSession):
         start_s = max(START_S, self._options.stall_timeout)
         async with asyncio.TaskGroup() as self._tasks:
             try:
-                await asyncio.wait_for(self._start(), start_s)
+                async with asyncio.timeout(start_s):
+                    await self._start()
             except TimeoutError:
                 text = f"the project did not start in {start_s:g} s; increase --stall-timeout"
                 self._end(RunStatus.STALLED, text)
-            except ControlError as error:
+            except (ControlError, OperationError) as error:
                 self._end(ExitCode.UNAVAILABLE, error.message)
             self._has_started = True
-            while True:
-                await asyncio.sleep(VIEW_S)
+            while not self._stopping.is_set():
                 await self._follow_pipelines()
+                await asyncio.sleep(VIEW_S)
 
     async def _start(self) -> None:
         project = self._setup.project
@@ -148,6 +152,7 @@ class RunSession(LocalSession):
             self._earlier = {one.pipeline: one for one in stored if finished_partitions(one)}
             # Otherwise the stored versions would process records until the manifests are applied.
             await self._manifests.apply_early(project.manifests)
+            await self._pause_outdated()
         self._sidecar.start()
         self._guard_processes()
         await wait_until(self._services_are_known, "the services", timeout_seconds=math.inf)
@@ -157,6 +162,19 @@ class RunSession(LocalSession):
             text = f"the router rejected {rejected}; fix it, or confirm it under `conveyor dev`"
             return self._end(ExitCode.REFUSED, text)
         return None
+
+    async def _pause_outdated(self) -> None:
+        """Pause the pipelines whose new version is accepted only once their services run.
+
+        This drains nothing, so it must not pass for the pause that a change of edges requires.
+        """
+        wanted = {one.id: one for one in self._documents.pipelines}
+        for stored in (await self._admin.list("Pipeline")).resources:
+            old = Pipeline.parse(stored.document)
+            new = wanted.get(old.id, old)
+            is_active = old.enabled and stored.pipeline.phase != "Completed"
+            if is_active and new.canonical() != old.canonical() and keeps_ways(old, new):
+                await enable(self._admin, old.namespace, old.name, enabled=False)
 
     async def _load(self, program: Path) -> bool:
         loaded = await self._services.renew(program)
