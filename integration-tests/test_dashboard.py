@@ -11,8 +11,9 @@ import os
 import re
 import shutil
 import subprocess
+import time
 from collections import Counter
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
@@ -20,9 +21,9 @@ import pytest
 import pytest_asyncio
 from harness.dashboard_proxy import PASSWORD, USER, DashboardProxy
 from harness.secured_router import secured_router
-from harness.shop import PIPELINES, Shop, many, shop
+from harness.shop import PIPELINES, SIMPLE, Shop, many, shop
 
-from conveyor_cli.processes import program
+from conveyor_cli.processes import program, wait_until
 from conveyor_config.manifest import load_manifests
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.identity.files import Cluster
@@ -42,12 +43,12 @@ PICTURES = Path(__file__).parents[1] / "docs" / "pictures"
 PICTURE_BYTES_MAX = 200_000
 SCENES = (
     ("pipelines", "/", "light", (1200, 600), "tbody :text('451')"),
-    ("pipeline", "/pipelines/default/orders", "dark", (1200, 590), ".waiting :text('latency')"),
+    ("pipeline", "/pipelines/default/orders", "dark", (1200, 650), ".waiting :text('latency')"),
     (
         "letters",
         "/pipelines/default/returns/validated/letters",
         "light",
-        (1200, 960),
+        (1200, 1080),
         ".letters li:nth-child(4)",
     ),
 )
@@ -78,6 +79,7 @@ async def page(watched: Shop, browser: Any) -> AsyncIterator[Any]:
     mistakes: list[str] = []
     page = await browser.new_page()
     page.on("pageerror", lambda error: mistakes.append(str(error)))
+    page.on("console", lambda said: "Security Policy" in said.text and mistakes.append(said.text))
     page.set_default_timeout(TIMEOUT_MS)
     leader = await watched.running.leader()
     follower = next(one for one in watched.running.routers if one is not leader)
@@ -119,24 +121,100 @@ async def test_three_hundred_pipelines_on_one_page_do_not_stutter(
         page.set_default_timeout(120_000)
         await page.goto(crowded.address(await crowded.running.leader()))
         await page.locator("tbody tr").nth(299).wait_for(state="attached")
-        rounds = [await longest_task_ms(browser, page) for _ in range(ROUNDS)]
+        rounds = [await longest_task_ms(browser, page, scroll_and_type) for _ in range(ROUNDS)]
+        await go(page, "/pipelines/default/branch-299/-/history")
+        await page.locator(".u-series", has_text=re.compile(r"p99\d")).wait_for()
+        charts = [await longest_task_ms(browser, page, read_charts) for _ in range(ROUNDS)]
         await page.close()
     print("the longest tasks took", *(f"{one:.0f}" for one in rounds), "ms")
+    print("in the history they took", *(f"{one:.0f}" for one in charts), "ms")
     assert min(rounds) < TASK_MAX_MS
+    assert min(charts) < TASK_MAX_MS
 
 
-async def longest_task_ms(browser: Any, page: Any) -> float:
-    """Scroll and type for a few seconds, and return the duration of the longest task.
+@pytest.mark.long
+@pytest.mark.timeout(400)
+async def test_the_history_survives_failovers_and_restarts(
+    tmp_path: Path, browser: Any, rewrite: bool
+) -> None:
+    """It has gaps and no spikes. `--rewrite` retakes its picture."""
+    async with shop(tmp_path, SIMPLE % ("returns", "validated", "alerts")) as small:
+        running, page = small.running, await browser.new_page()
+        leader = await running.leader()
+        address = small.address(next(one for one in running.routers if one is not leader))
 
-    The duration is CPU time, because other processes share the machine.
-    """
-    await browser.start_tracing(page=page, categories=["toplevel", "devtools.timeline"])
+        async def rates() -> dict[int, float]:
+            found = await (await page.request.get(f"{address}/history/default/returns/hour")).json()
+            pairs = (
+                zip(found["times"], found["columns"]["read"], strict=True)
+                if "times" in found
+                else ()
+            )
+            return {at: rate for at, rate in pairs if rate is not None}
+
+        async def measure(points: int) -> dict[int, float]:
+            since = time.time() + 10
+
+            async def is_measured() -> bool:
+                return (
+                    sum(at > since and rate > 0 for at, rate in (await rates()).items()) >= points
+                )
+
+            await wait_until(is_measured, "new points", timeout_seconds=120)
+            return await rates()
+
+        await measure(2)
+        await running.apply_documents(SIMPLE % ("returns", "validated, fraud-check", "alerts"))
+        before = await measure(3)
+        leader.kill()
+        leader.start()
+        await measure(3)
+        sidecar = running.cluster.processes["shop-sidecar"]
+        sidecar.kill()
+        sidecar.start()
+        after = await measure(3)
+        assert before.items() < after.items()
+        assert len(after) <= (max(after) - min(after)) // 10 - 1  # Two gaps.
+        assert max(after.values()) < 60  # The source emits at most 40 records per second.
+        await page.set_viewport_size({"width": 1280, "height": 990})
+        await page.goto(f"{address}/#/pipelines/default/returns/-/history")
+        for mark in ("Version 2 deployed", "became the leader", "stopped reporting"):
+            await page.locator(".marks").get_by_text(mark).first.wait_for()
+        await page.locator(".u-series", has_text=re.compile(r"p99\d")).wait_for()
+        await page.screenshot(path=(PICTURES if rewrite else tmp_path) / "dashboard-history.png")
+        for router in running.routers:
+            assert await asyncio.to_thread(router.stop) == 0
+        for router in running.routers:
+            router.start()
+        for router in running.routers:
+            await running.caught_up(router)
+        assert after.items() <= (await measure(1)).items()
+        await page.close()
+
+
+async def scroll_and_type(page: Any) -> None:
     for way in [400] * 30 + [-400] * 30:
         await page.mouse.wheel(0, way)
         await page.wait_for_timeout(30)
     await page.get_by_role("searchbox").press_sequentially("branch-2", delay=100)
     for _ in "branch-2":
         await page.keyboard.press("Backspace", delay=100)
+
+
+async def read_charts(page: Any) -> None:
+    for period in ("Last day", "Last hour"):
+        await page.get_by_role("button", name=period).click()
+        for x in range(10, 200, 20):
+            await page.locator(".u-over").first.hover(position={"x": x, "y": 20})
+
+
+async def longest_task_ms(browser: Any, page: Any, use: Callable[[Any], Awaitable[None]]) -> float:
+    """Use the page for a few seconds, and return the duration of the longest task.
+
+    The duration is CPU time, because other processes share the machine.
+    """
+    await browser.start_tracing(page=page, categories=["toplevel", "devtools.timeline"])
+    await use(page)
     events = json.loads(await browser.stop_tracing())["traceEvents"]
     threads = Counter((one["pid"], one["tid"]) for one in events if one["name"] == "Layout")
     ((busiest, _),) = threads.most_common(1)
@@ -180,6 +258,9 @@ async def test_every_page_fits_a_phone_and_is_dark_at_night(page: Any) -> None:
         ("/pipelines/default/orders/orders", "Source orders"),
         ("/pipelines/default/orders/validated/letters", "is not in the catalogue"),
         ("/pipelines/default/orders/validated/records", "Freeze"),
+        ("/pipelines/default/returns/validated/logs", "cannot find"),
+        ("/pipelines/default/orders/-/history", "Oldest in flight"),
+        ("/pipelines/default/orders/-/manifest", "kind: Pipeline"),
         ("/sidecars", "shop-sidecar"),
         ("/cluster", "Router 3"),
     ):
@@ -286,6 +367,16 @@ async def test_dead_letters_are_looked_at_dropped_and_redriven(watched: Shop, pa
         dialog = page.get_by_role("dialog")
         await dialog.get_by_role("button", name=re.compile("dead letter")).click()
 
+    await first.get_by_role("button", name="Edit payload").click()
+    original = await page.get_by_label("Edited payload").input_value()
+    for text, result in (("{", "not valid JSON"), (original.replace("Köln", "Bonn"), "Edited by")):
+        await page.get_by_label("Edited payload").fill(text)
+        await page.get_by_role("button", name="Save").click()
+        await first.get_by_text(result).wait_for()
+    payload = first.get_by_label("Payload", exact=True)
+    assert json.loads(await payload.inner_text()) == json.loads(text)
+    await first.get_by_role("button", name="Restore original").click()
+    await payload.get_by_text("Köln").wait_for()
     await first.get_by_role("checkbox").check()
     await answer("Drop 1")
     await page.get_by_text("1 dead letter dropped.").wait_for()
@@ -298,6 +389,24 @@ async def test_dead_letters_are_looked_at_dropped_and_redriven(watched: Shop, pa
     await page.get_by_role("dialog").get_by_role("button", name=re.compile("Redrive")).click()
     await page.get_by_text("This stage has no dead letters.").wait_for()
     assert "no dead letters" in (await watched.running.said("dlq", "ls", "returns"))[1]
+
+
+async def test_a_deploy_appears_in_the_manifest_and_the_charts(watched: Shop, page: Any) -> None:
+    """The charts zoom together, and show the hour or the day."""
+    await watched.running.apply_documents(SIMPLE % ("refunds", "priced, fraud-check", "alerts"))
+    await go(page, "/pipelines/default/refunds")
+    await page.get_by_role("link", name="Manifest").click()
+    await page.locator("ins", has_text="transform: priced").wait_for()
+    await page.get_by_label("Version").select_option("1")
+    await page.get_by_label("Manifest").filter(has_not_text="priced").wait_for()
+    await page.get_by_role("link", name="History").click()
+    await page.get_by_text("Version 2 deployed").wait_for()
+    await page.locator(".u-series", has_text=re.compile(r"p99\d")).wait_for()
+    plot = page.locator(".u-over").first
+    await plot.drag_to(plot, source_position={"x": 20, "y": 20})
+    await page.get_by_role("button", name="Reset zoom").click()
+    await page.get_by_role("button", name="Last day").click()
+    await page.get_by_text("One point every 5 min").wait_for()
 
 
 async def test_routers_die_while_somebody_looks(watched: Shop, page: Any) -> None:

@@ -4,6 +4,7 @@ No order is rejected once the file that `FIXED` names exists.
 """
 
 import asyncio
+import logging
 import os
 from collections.abc import AsyncGenerator
 from pathlib import Path
@@ -35,6 +36,7 @@ async def orders(partition: str, resume: int | None) -> AsyncGenerator[tuple[Rec
 @transform
 def validated(order: dict) -> dict:
     if order["order"] % 41 == 5 and not FIXED.exists():
+        logging.getLogger("shop").warning("cannot find %s", order["item"])
         raise Reject(f"{order['item']!r} is not in the catalogue")
     if order["order"] % 201 == 7 and not FIXED.exists():
         raise Reject("no delivery to this address")

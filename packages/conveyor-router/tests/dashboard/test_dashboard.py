@@ -161,6 +161,8 @@ async def test_only_a_page_of_the_dashboard_can_pause_a_pipeline(
     assert await ask("pause", own) == (200, {"changed": False})
     assert not (await cluster.admin.pipeline_status("flights")).summary.enabled
     assert await ask("resume", own) == (200, {"changed": True})
+    assert (await ask("edit", own, letters=["7@a"], text="{}"))[0] == 400
+    assert (await ask("draft", own, letters=["7@gone"]))[0] == 409
     assert (await ask("explode", own))[0] == 404
     assert (await ask("drop", own, letters=["7"]))[0] == 400
     assert (await ask("drop", own, stages=[]))[0] == 400
@@ -180,7 +182,7 @@ async def test_from_other_machines_one_only_looks_where_nobody_proves_who_he_is(
     async with aiohttp.ClientSession(origin) as session:
         assert (await Browser(session).first("pipelines"))["you"]["may"] == []
         headers = {"origin": origin, "x-conveyor-page": "1"}
-        for action in ("pause", "letters", "records", "logs", "manifest"):
+        for action in ("pause", "letters", "records", "logs", "manifest", "draft", "edit"):
             path = f"/pipelines/default/flights/{action}"
             async with session.post(path, headers=headers) as answer:
                 assert answer.status == 403

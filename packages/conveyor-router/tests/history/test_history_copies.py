@@ -94,3 +94,17 @@ async def test_a_recreated_pipeline_starts_without_history(cluster):
 async def test_the_number_of_histories_is_limited(cluster, monkeypatch):
     monkeypatch.setattr(store, "PIPELINES_MAX", 3)
     assert len((await recorded(cluster)).history.pipelines) == 3
+
+
+@pytest.mark.asyncio
+async def test_a_version_that_a_restore_has_undone_is_not_current(cluster):
+    plane, state = await recorded(cluster), await cluster.leader.state()
+    history = plane.history.pipelines["default/p0"]
+    [first] = history.versions
+    undone = first._replace(version=2, applied_ms=state.latest_ms + 5, fingerprint=b"other")
+    history.versions.append(undone)
+    plane.history.observe(state)
+    assert history.versions == [first, undone]  # This router may only be lagging.
+    state.latest_ms += 10
+    plane.history.observe(state)
+    assert history.versions == [first]

@@ -77,6 +77,11 @@ async def test_a_browser_sees_what_the_signer_of_its_pass_may(
         assert "why" in await seen(make_pass(eve), "pipelines/shop/flights")
         assert await seen(make_pass(eve), "pipelines/bank/flights") == 403
         assert await seen(make_pass(pod)) == 403
+        # This dashboard has no history, so an admitted viewer gets 404.
+        for who, namespace, status in ((eve, "shop", 404), (eve, "bank", 403), (None, "shop", 401)):
+            sent = {"x-conveyor-pass": make_pass(who)} if who else {}
+            async with session.get(f"/history/{namespace}/flights/day", headers=sent) as charts:
+                assert charts.status == status
         said, _, signature = make_pass(ann).partition(".")
         others = make_pass(eve).partition(".")[2]
         for wrong in ("", "x", said, f"{said}.{others}", f"{said[:-4]}.{signature}", "é.é"):

@@ -61,6 +61,8 @@ class ActionParameters:
         start: The number at which to continue reading, by sidecar. None starts from the beginning.
         filter: A predicate, as on edges.
         version: The version of the manifest to show. 0 means the newest.
+        text: The edited payload of a dead letter. None restores the original.
+        digest: The digest that the dead letter must still have.
     """
 
     stage: str = ""
@@ -70,6 +72,8 @@ class ActionParameters:
     start: Mapping[str, int] | None = None
     filter: str = ""
     version: int = 0
+    text: str | None = None
+    digest: str = ""
 
     @classmethod
     def of(cls, said: object) -> ActionParameters:
@@ -119,6 +123,8 @@ _FORMS: Mapping[str, Callable[[object], bool]] = {
     "stage": _is_text,
     "group": _is_text,
     "filter": _is_text,
+    "text": _is_text,
+    "digest": _is_text,
     "letters": _are_names,
     "below": _are_numbers,
     "start": _are_numbers,

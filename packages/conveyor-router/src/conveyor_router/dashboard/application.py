@@ -25,7 +25,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
-from contextlib import AbstractContextManager, aclosing, nullcontext
+from contextlib import AbstractContextManager, aclosing
 from functools import partial
 from pathlib import Path
 
@@ -71,6 +71,7 @@ from conveyor_router.dashboard.actions import (
 from conveyor_router.dashboard.delegated_client import DelegatedClient
 from conveyor_router.dashboard.exposure import Exposure
 from conveyor_router.dashboard.history_data import charts, history_of, manifest
+from conveyor_router.dashboard.letter_edits import edit_letter, read_draft
 from conveyor_router.dashboard.page_data import encoded
 from conveyor_router.dashboard.page_pollers import Page, PagePollers
 from conveyor_router.dashboard.shared_poller import Items
@@ -85,6 +86,14 @@ ViewerOf = Callable[[Request], Viewer]
 _BEHIND_PROXY = "Behind a reverse proxy, set dashboard.public_url to the URL that browsers use."
 _FOREIGN_HOST = f"The dashboard does not serve this host name. {_BEHIND_PROXY}\n"
 _FOREIGN_ORIGIN = f"Only a page of this dashboard may send this request. {_BEHIND_PROXY}"
+
+_CALLS = {
+    "logs": recent_logs,
+    "letters": read_letters,
+    "draft": read_draft,
+    "drop": drop_letters,
+    "edit": edit_letter,
+}
 
 _HEADERS = {
     b"content-security-policy": (
@@ -195,13 +204,11 @@ async def _act(
             case "manifest":
                 versions = history_of(history, pipeline).versions
                 data = await asyncio.to_thread(manifest, versions, parameters.version)
-            case "logs":
-                data = await recent_logs(delegate, pipeline, parameters)
-            case "letters":
-                data = await read_letters(delegate, pipeline, parameters)
-            case "drop":
+            case "logs" | "letters" | "draft":
+                data = await _CALLS[action](delegate, pipeline, parameters)
+            case "drop" | "edit":
                 with noted(f"dead letters of {pipeline}"):
-                    data = await drop_letters(delegate, pipeline, parameters)
+                    data = await _CALLS[action](delegate, pipeline, parameters)
             case "redrive":
                 going_on = redrive_letters(delegate, pipeline, parameters)
                 return _stream(
@@ -209,7 +216,7 @@ async def _act(
                 )
             case _:
                 records = watch_records(delegate, pipeline, parameters)
-                return _stream(_told(pollers, viewer, records, nullcontext()))
+                return _stream(_told(pollers, viewer, records, noted(f"of {pipeline}")))
         return JSONResponse(data)
     except ControlError as error:
         return _refusal(error)

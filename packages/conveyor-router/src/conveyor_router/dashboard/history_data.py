@@ -52,9 +52,11 @@ def charts(store: HistoryStore, pipeline: str, period: str, now_ms: int) -> Data
     for failovers in (store.elections, history.outages):
         marks += [(one.at_ms, "failover", one.text) for one in failovers.since(since_ms)]
     return {
+        "since": since_ms / 1000,
         "now": now_ms / 1000,
         "step": series.step_ms // 1000,
-        "times": [step * series.step_ms // 1000 for step in steps],
+        # A point is at the end of its step, so that an effect never precedes its deploy.
+        "times": [min((step + 1) * series.step_ms, now_ms) // 1000 for step in steps],
         "columns": {
             name: [round(known[step][place], 4) if step in known else math.nan for step in steps]
             for place, name in enumerate(COLUMNS)

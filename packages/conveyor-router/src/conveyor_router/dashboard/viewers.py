@@ -29,6 +29,8 @@ ACTIONS: Mapping[str, tuple[str, ...]] = {
     "pause": (f"{_ADMIN}/Get", f"{_ADMIN}/Apply"),
     "resume": (f"{_ADMIN}/Get", f"{_ADMIN}/Apply"),
     "letters": (f"{_LETTERS}/ListGroups", f"{_LETTERS}/Read"),
+    "draft": (f"{_LETTERS}/Read",),
+    "edit": (f"{_LETTERS}/Read", f"{_LETTERS}/Edit"),
     "drop": (f"{_LETTERS}/Drop",),
     "redrive": (f"{_LETTERS}/Redrive",),
     "records": ("/conveyor.control.v1.Taps/Tap",),

@@ -12,18 +12,21 @@ drop in throughput.
 from __future__ import annotations
 
 import math
-from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections import defaultdict, deque
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 
 from conveyor_grpc.wire.sidecar_pb2 import DeadLetterCount, SidecarHeartbeatRequest, StageCounters
 from conveyor_raft.router import InstanceAssignment, RouterState
 from conveyor_registry import parsed_pipeline
 from conveyor_router.history.series import GAUGES, HOUR_STEP_MS, RATES
-from conveyor_router.history.store import HistoryStore, Mark
+from conveyor_router.history.store import PIPELINES_MAX, HistoryStore, Mark
 
 WAIT_MAX_MS = 300_000
 """The limit on how long a step waits for heartbeats, however long the lease is."""
+STORED_MAX = 75
+"""The number of points that one call of `advance` stores, so that it never blocks for long."""
 
 _ZERO = StageCounters()
 
@@ -63,11 +66,13 @@ class Recorder:
         self._store = store
         self._boots: dict[tuple[str, str], _Boot] = {}
         self._open: dict[int, defaultdict[str, _Tally]] = {}
+        self._unstored: deque[Callable[[], None]] = deque(maxlen=4 * PIPELINES_MAX)
 
     def restart(self) -> None:
         """Discard all measurements in progress, after a change of leader or a jump of the clock."""
         self._boots.clear()
         self._open.clear()
+        self._unstored.clear()
 
     def take(self, heartbeat: SidecarHeartbeatRequest, state: RouterState, now_ms: int) -> None:
         """Count what a sidecar has done since its previous heartbeat."""
@@ -102,7 +107,7 @@ class Recorder:
             boot.has_left = True
 
     def advance(self, state: RouterState, now_ms: int) -> None:
-        """Open the current step and close those that are due. Call it several times per step."""
+        """Open the current step and close the due ones. Call it several times a second."""
         self._open_step(state, now_ms)
         heard = [boot.last_ms for boot in self._boots.values() if not boot.has_left]
         if any((name, one.boot_id) not in self._boots for name, one in state.sidecars.items()):
@@ -111,6 +116,8 @@ class Recorder:
         for step in sorted(step for step in self._open if _end(step) <= closed_ms):
             for pipeline, tally in self._open.pop(step).items():
                 self._close(step, pipeline, tally)
+        for _ in range(min(len(self._unstored), STORED_MAX)):
+            self._unstored.popleft()()
         oldest_ms = _end(min(self._open) - 2) - self.wait_ms
         self._boots = {key: boot for key, boot in self._boots.items() if boot.last_ms >= oldest_ms}
 
@@ -167,7 +174,8 @@ class Recorder:
                 is_covered &= (pipeline, one.stage) in boot.stages
         if is_covered:
             rates = [count * 1_000 / HOUR_STEP_MS for count in tally.counts]
-            history.add(step, [*rates, *tally.gauges], tally.latency)
+            figures = [*rates, *tally.gauges]
+            self._unstored.append(partial(history.add, step, figures, tally.latency))
 
 
 def _end(step: int) -> int:

@@ -107,10 +107,7 @@ class HistoryStore:
 
     def observe(self, state: RouterState) -> None:
         """Record new manifest versions, and discard the histories of deleted pipelines."""
-        for name in self.pipelines.keys() - state.pipelines.keys():
-            # A router that is catching up may have a history before it has the pipeline.
-            if self.pipelines[name].created_ms < state.latest_ms:
-                del self.pipelines[name]
+        self._discard_unknown(state)
         parsed = 0
         for name, record in state.pipelines.items():
             history = self._of(name, record.created_ms)
@@ -139,6 +136,19 @@ class HistoryStore:
         for copy in page.pipelines:
             if history := self._of(copy.pipeline, copy.created_ms):
                 history.merge(copy, now_ms)
+
+    def _discard_unknown(self, state: RouterState) -> None:
+        """Discard what was deleted, or undone by a restore from a backup.
+
+        Anything newer than the state is kept, because this router may be catching up.
+        """
+        for name, history in list(self.pipelines.items()):
+            record, versions = state.pipelines.get(name), history.versions
+            if record is None or record.created_ms != history.created_ms:
+                if history.created_ms < state.latest_ms:
+                    del self.pipelines[name]
+            elif versions and record.updated_ms < versions[-1].applied_ms < state.latest_ms:
+                history.versions, history.observed_version = versions[:-1], 0
 
     def _of(self, name: str, created_ms: int) -> PipelineHistory | None:
         """Return a pipeline's history; None if there is no room or a newer one has its name."""

@@ -30,8 +30,8 @@ export function Chart({ chart, history, zoom, onZoom }) {
   }, [dark]);
 
   useEffect(() => {
-    const { times, columns, now, step } = history;
-    const [min, max] = zoom ?? [Math.min(times[0] ?? now, now - SPAN_MIN_STEPS * step), now];
+    const { times, columns, since, now, step } = history;
+    const [min, max] = zoom ?? [Math.min(since, now - SPAN_MIN_STEPS * step), now];
     marks.current = history.marks;
     plot.current.batch(() => {
       plot.current.setData([times, ...chart.lines.map(([column]) => columns[column])]);
@@ -67,7 +67,7 @@ function optionsOf({ lines, format, tick }, element, marks, onZoom) {
     scales: { x: { range: (_, min, max) => [min, max] }, y: { range: (_, min, max) => [0, max > 0 ? max * 1.1 : 1] } },
     axes: [
       { ...axis, size: 24, space: 70, values: (_, times, __, ___, apart) => times.map((one) => timeOf(one, apart < 60)) },
-      { ...axis, size: 56, values: (_, values) => values.map(tick) },
+      { ...axis, size: 64, values: (_, values) => values.map(tick) },
     ],
     series: [
       { label: "At", value: legend((one) => new Date(one * 1000).toLocaleString()) },

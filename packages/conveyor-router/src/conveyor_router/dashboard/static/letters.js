@@ -1,9 +1,10 @@
-// Lists the dead letters of a stage by cause, and lets the user redrive or drop them.
+// Lists the dead letters of a stage by cause, and lets the user edit, redrive or drop them.
 
 import { html, useEffect, useRef, useState } from "./vendor/preact.js";
 import { ask, following } from "./actions.js";
 import { Empty } from "./components.js";
 import { Question } from "./confirmation.js";
+import { Editor } from "./editor.js";
 import { Payload, inShort } from "./record.js";
 import { ago, count } from "./format.js";
 
@@ -51,6 +52,10 @@ export function Letters({ id, stage, may }) {
       if (!next.delete(which)) next.add(which);
       return next;
     });
+  const reread = async (which) => {
+    const [fresh] = (await ask(id, "letters", { stage: name, letters: [which] })).letters;
+    setSeen((before) => ({ ...before, letters: before.letters.map((one) => (fresh && one.letter === which ? fresh : one)) }));
+  };
   const drop = async () => {
     const done = await ask(id, "drop", { stage: name, ...chosen });
     return `${letters(done.dropped)} dropped.${missed(done.away)}`;
@@ -119,7 +124,9 @@ export function Letters({ id, stage, may }) {
           ${[...seen.letters]
             .sort((a, b) => a.at.localeCompare(b.at))
             .map(
-              (one) => html`<${Letter} key=${one.letter} letter=${one} picked=${picked.has(one.letter)} pick=${said.busy ? null : pick} />`,
+              (one) => html`<${Letter} key=${one.letter} letter=${one} picked=${picked.has(one.letter)} pick=${said.busy ? null : pick}>
+                ${one.record && may.includes("edit") && html`<${Editor} id=${id} letter=${one} onSaved=${() => reread(one.letter)} />`}
+              <//>`,
             )}
         </ul>`
       : html`<${Empty}>
@@ -144,7 +151,7 @@ export function Letters({ id, stage, may }) {
     <//>`}`;
 }
 
-function Letter({ letter, picked, pick }) {
+function Letter({ letter, picked, pick, children }) {
   const { record, origin } = letter;
   return html`<li>
     <input
@@ -156,17 +163,19 @@ function Letter({ letter, picked, pick }) {
     />
     <details>
       <summary>
-        <span class="reason">${letter.reason || letter.cause}</span>
+        <span class="reason">${letter.reason || letter.cause}${letter.edit && html`<span class="warn-text"> (edited)</span>`}</span>
         <time datetime=${letter.at} title=${new Date(letter.at).toLocaleString()}>${ago(letter.at)} ago</time>
         <code class="cut">${record ? inShort(record) : "record not stored"}</code>
       </summary>
       <p class="aside">
         Cause: ${letter.cause} · ${letter.attempts} attempt${letter.attempts === 1 ? "" : "s"} · Source:
         ${" "}${origin.stage}/${origin.partition} #${origin.ordinal} · ID: <code>${letter.letter}</code>
+        ${letter.edit && ` · Edited by ${letter.edit.by} ${ago(letter.edit.at)} ago`}
         ${letter.replay && html` · Sent by redrive <code>${letter.replay}</code>, no acknowledgement received`}
       </p>
       ${record && html`<${Payload} record=${record} />`}
       ${letter.detail && html`<pre tabindex="0" aria-label="Detail">${letter.detail}</pre>`}
+      ${children}
     </details>
   </li>`;
 }
