@@ -214,10 +214,18 @@ async def test_a_namespace_in_a_secured_cluster(tmp_path: Path) -> None:
         allowed = f"{tmp_path}/{{namespace}}"
         await ready(pods.router(CONVEYOR_INSECURE="false", CONVEYOR_CHECKPOINTS__LOCATIONS=allowed))
         await pods.conveyor(0, endpoint, "login", "--data-dir", f"{tmp_path}/data-1")
-        _, token = await pods.conveyor(0, endpoint, "token", "create", "--sidecar", "-n", "shop")
+        _, token = await pods.conveyor(
+            0, endpoint, "token", "create", "--sidecar", "--namespace=shop"
+        )
         for port, name in enumerate(("endless_source", "count_transform", "sum_sink"), 50051):
             pods.start(1, name, app(name), PORT=f"{port}")
         pods.sidecar(1, CONVEYOR_JOIN=token.strip(), NAMESPACE="shop")
+
+        async def are_registered() -> bool:
+            _, said = await pods.conveyor(0, endpoint, "get", "services", "-n", "shop")
+            return all(name in said for name in ("endless", "count", "sums"))
+
+        await wait_until(are_registered, "the services", timeout_seconds=60)
         for team in ("bank", "shop"):
             (tmp_path / team).mkdir()
             text = scheduled(f"every: 2s, to: {tmp_path}/{team}")

@@ -70,11 +70,8 @@ async def restore(
         OperationError: The restore failed. If nothing had been changed yet, the pipeline resumes.
             Otherwise it stays paused, partly restored.
     """
-    document, say = None, progress.say
-    if with_document:
-        schedule = (await document_now(client, ref))["spec"].get("checkpoints")
-        document = _document(checkpoint, ref, schedule)
-    changing = False
+    document = await _document(client, checkpoint, ref) if with_document else None
+    say, changing = progress.say, False
     added: list[StageState] = []
     if with_document:  # Download it all: the document changes before the needed state is known.
         with store_failures():
@@ -243,16 +240,19 @@ def _check_stages(checkpoint: AnyCheckpoint, ref: PipelineRef, states: Collectio
         )
 
 
-def _document(checkpoint: AnyCheckpoint, ref: PipelineRef, schedule: object) -> bytes:
+async def _document(
+    client: RouterAdminClient, checkpoint: AnyCheckpoint, ref: PipelineRef
+) -> bytes:
     """Return the checkpoint's pipeline document, with `enabled` set to false.
 
-    It gets the current `schedule`, so that a rollback neither stops nor prunes checkpoints.
+    It gets the current schedule, so that a rollback neither stops nor prunes checkpoints.
 
     Raises:
         RejectedError: This release cannot read the document.
     """
     saved = checkpoint.header.document
     metadata = {**saved.get("metadata", {}), "name": ref.name, "namespace": ref.namespace}
+    schedule = (await document_now(client, ref))["spec"].get("checkpoints")
     spec = {**saved["spec"], "enabled": False, "checkpoints": schedule}
     document = {**saved, "metadata": metadata, "spec": spec}
     try:
