@@ -27,6 +27,8 @@ TABLE_BYTES = 2_000_000
 BLOCKS_PER_TABLE = 4
 THREADS = 2
 """The number of blocks that are parsed ahead of the caller."""
+THREADED_BYTES_MIN = 64 * 1024
+"""A smaller file is parsed in less time than a thread takes to start."""
 
 
 def jsonl_tables(
@@ -140,6 +142,9 @@ def _parsed_ahead(
     ahead: deque[Future[tuple[pa.Table, RowOffsets]]] = deque()
     try:
         for block in blocks:
+            if not ahead and len(block.data) < THREADED_BYTES_MIN:
+                yield parser.parse(block)
+                continue
             ahead.append(pool.submit(parser.parse, block))
             if len(ahead) > THREADS:
                 yield ahead.popleft().result()
