@@ -332,3 +332,17 @@ async def test_a_row_that_a_replay_rejects_again_is_stored_once(tmp_path: Path) 
     await store.remove("flights", [0])
     await store.append("flights", [first])
     assert read(tmp_path)[-2:] == [failed_again, first]
+
+
+@pytest.mark.asyncio
+async def test_a_heartbeat_during_a_removal_sees_a_valid_count(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Between deleting a segment and its marks, the log's own count is negative."""
+    store, seen = DeadLetterStore(tmp_path), []
+    await store.append("p", [DeadLetter("p", "work", "bad", 1)] * 2)
+    await store.remove("p", [0])
+    monkeypatch.setattr("os.fsync", lambda _: seen.extend(store.held()))
+    await store.remove("p", [1])
+    assert {letters for _, letters, _ in seen} == {1}
+    assert not store.held()

@@ -62,6 +62,8 @@ class DeadLetterStore:
         self._seen = directory / "clock"
         self._ahead_ms: int | None = None  # A clock jump not yet applied to the files' dates.
         self._logs: dict[str, DeadLetterLog] = {}
+        self._totals: dict[str, tuple[int, int]] = {}
+        """Each log's count and bytes. A log is inconsistent while the thread is changing it."""
         self._lock = asyncio.Lock()
         self.stored_total = 0
         self.expired_segments_total = 0
@@ -183,21 +185,22 @@ class DeadLetterStore:
     def held(self) -> list[tuple[str, int, int]]:
         """Return the name, count and bytes of each pipeline that has dead letters here."""
         return [
-            (pipeline, log.letters_kept, log.bytes_kept)
-            for pipeline, log in self._logs.items()
-            if log.letters_kept
+            (pipeline, letters, size)
+            for pipeline, (letters, size) in self._totals.copy().items()
+            if letters
         ]
 
     async def close(self) -> None:
         """Wait for the current write and unload all logs; `load` reopens them."""
         async with self._lock:
             self._logs.clear()
+            self._totals.clear()
 
     def statistics(self) -> dict[str, int]:
         """Return the dead letters stored in this run, bytes on disk, and expired segments."""
         return {
             "stored_total": self.stored_total,
-            "bytes": sum(log.bytes_kept for log in self._logs.values()),
+            "bytes": sum(size for _, size in self._totals.copy().values()),
             "expired_segments_total": self.expired_segments_total,
         }
 
@@ -223,6 +226,12 @@ class DeadLetterStore:
                 f"cannot update the dead letters of pipeline {pipeline} in {self._directory}: "
                 f"{error.strerror or error}"
             ) from error
+        finally:
+            self._count(pipeline)
+
+    def _count(self, pipeline: str) -> None:
+        log = self._logs[pipeline]
+        self._totals[pipeline] = log.letters_kept, log.bytes_kept
 
     def _expire(self, log: DeadLetterLog, limits: DeadLetterLimits | None) -> None:
         keep_ms = None if limits is None else limits.keep_ms
@@ -270,6 +279,8 @@ class DeadLetterStore:
             for folder in self._directory.iterdir():
                 if folder.is_dir() and not folder.is_symlink():
                     self._logs[folder.name.replace("~", "/")] = DeadLetterLog(folder)
+            for pipeline in self._logs:
+                self._count(pipeline)
             seen_ms = dated_ms(self._seen) if self._seen.exists() else 0
             self._ahead_ms = max(self._clock.now_ms - seen_ms, 0)
         except OSError as error:
@@ -309,6 +320,7 @@ class DeadLetterStore:
                 f"dead letters of pipeline {pipeline} cannot be stored in {self._directory}: "
                 f"{error.strerror or error}"
             ) from error
+        self._count(pipeline)
         self.stored_total += sum([letter.rows for letter in letters])
 
 
