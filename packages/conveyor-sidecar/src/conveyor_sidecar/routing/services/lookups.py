@@ -62,7 +62,7 @@ class Lookups:
         failures: dict[bytes, Failure] = {}
         if keys:
             request = lookup_pb2.LookupRequest(call=call, keys=keys)
-            values, failures = _values(await ask(request.SerializeToString()), keys)
+            values, failures = lookup_values(await ask(request.SerializeToString()), keys)
             found.update(values)
             if facts.cache_ms:
                 lasting = facts.miss is not Miss.RETRY  # A retry must not hit a cached miss.
@@ -71,7 +71,9 @@ class Lookups:
         return _answer(effect, records, found, failures, facts.miss)
 
 
-def _values(data: bytes, keys: Sequence[bytes]) -> tuple[dict[bytes, Found], dict[bytes, Failure]]:
+def lookup_values(
+    data: bytes, keys: Sequence[bytes]
+) -> tuple[dict[bytes, Found], dict[bytes, Failure]]:
     """Parse a response into the results and the failures, each by key."""
     try:
         answer = lookup_pb2.LookupResponse.FromString(data)

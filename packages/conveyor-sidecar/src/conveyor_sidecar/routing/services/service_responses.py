@@ -14,11 +14,13 @@ from google.protobuf.message import DecodeError
 
 from conveyor_sdk.carrier import OFFSET_MAX, RECORD_BYTES_MAX, SourceRecords, TransformAnswer
 from conveyor_sdk.carrier.frame import write_u64
+from conveyor_sdk.positions.log_offsets import IDENTITY_BYTES_MAX
 from conveyor_sdk.wire import record_pb2, sink_pb2, tables_pb2
 from conveyor_sidecar.core.events import BadRow, Failure, FailureKind, Oversize
 from conveyor_sidecar.errors import ProtocolError
 
 if TYPE_CHECKING:
+    from conveyor_sdk.wire.source_pb2 import LogProgress
     from conveyor_sdk.wire.source_pb2 import Oversize as WireOversize
 
 _REASON_CHARACTERS_MAX = 1_024
@@ -148,6 +150,22 @@ def source_position(batch: SourceRecords, *, stable: bool) -> bytes:
     if oversize and oversize[-1].before == count:
         return oversize[-1].position
     return batch.positions[-1]
+
+
+def check_progress(progress: LogProgress, *, stable: bool) -> None:
+    """Raise `ProtocolError` unless the message suits the source's kind of positions."""
+    identity, offset = progress.log_identity, progress.next_offset
+    if not stable:
+        if identity or offset:
+            raise ProtocolError("it sent LogProgress, but does not declare stable_offsets")
+        check_position_size(len(progress.position))
+    elif progress.position:
+        raise ProtocolError("LogProgress has a position, but stable_offsets need next_offset")
+    elif len(identity) > IDENTITY_BYTES_MAX or offset > OFFSET_MAX + 1:
+        raise ProtocolError(
+            f"LogProgress has offset {offset} and an identity of {len(identity)} bytes; the"
+            f" limits are {OFFSET_MAX + 1} and {IDENTITY_BYTES_MAX}"
+        )
 
 
 def check_position_size(size: int) -> None:

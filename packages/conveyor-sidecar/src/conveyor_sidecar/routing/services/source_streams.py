@@ -31,7 +31,7 @@ from conveyor_sdk.carrier import (
 )
 from conveyor_sdk.carrier.exchange import READ_METHOD, SHORT_BYTES, source_answer_of
 from conveyor_sdk.carrier.requests import plain_batch
-from conveyor_sdk.positions.log_offsets import IDENTITY_BYTES_MAX, LOG_MARKER
+from conveyor_sdk.positions.log_offsets import LOG_MARKER
 from conveyor_sdk.positions.position import log_identity
 from conveyor_sdk.wire import info_pb2, record_pb2, source_pb2
 from conveyor_sdk.wire.carrier_pb2 import Exchange
@@ -66,7 +66,7 @@ from conveyor_sidecar.routing.services.service_connection import ServiceConnecti
 from conveyor_sidecar.routing.services.service_connections import ServiceConnections, describe
 from conveyor_sidecar.routing.services.service_responses import (
     FAILURE_KINDS,
-    check_position_size,
+    check_progress,
     offsets_column,
     source_position,
     tombstones,
@@ -84,7 +84,7 @@ _CONNECT_TIMEOUT_S = 5.0
 _RETRY_AFTER_MS_MAX = 3_600_000
 _BACKLOG_MAX = 2**44
 """Keeps the sum over all partitions within 64 bits."""
-_UNDERSTOOD = (
+UNDERSTOOD = (
     source_pb2.SOURCE_FEATURE_PROGRESS_POSITION,
     source_pb2.SOURCE_FEATURE_BACKLOG,
     source_pb2.SOURCE_FEATURE_OVERSIZE_RECORD,
@@ -397,7 +397,7 @@ class _Stream:
                     _, request = self._ended.popitem(last=False)
                 if header is not None:
                     request.call.CopyFrom(header)
-                    request.understands.extend(_UNDERSTOOD)
+                    request.understands.extend(UNDERSTOOD)
                     header = None
                 await write(request.SerializeToString())
             if not self._opened:
@@ -456,20 +456,11 @@ class _Stream:
 
     def _progress(self, progress: source_pb2.LogProgress) -> None:
         effect, identity, offset = self.effect, progress.log_identity, progress.next_offset
+        check_progress(progress, stable=self._stable)
         if not self._stable:
-            if identity or offset:
-                raise ProtocolError("it sent LogProgress, but does not declare stable_offsets")
-            check_position_size(len(progress.position))
             place = effect.source, effect.stream, progress.partition
             self._owner._post(SourceSkipped(*place, None, progress.position))
             return
-        if progress.position:
-            raise ProtocolError("LogProgress has a position, but stable_offsets need next_offset")
-        if len(identity) > IDENTITY_BYTES_MAX or offset > OFFSET_MAX + 1:
-            raise ProtocolError(
-                f"LogProgress has offset {offset} and an identity of {len(identity)} bytes; the"
-                f" limits are {OFFSET_MAX + 1} and {IDENTITY_BYTES_MAX}"
-            )
         log = self._logs[progress.partition] = LOG_MARKER + identity if identity else b""
         if offset:
             position = offset.to_bytes(8, "big") + log
