@@ -1,27 +1,34 @@
-"""Node.js services, a Python service and a pushing application in a real cluster."""
+"""The Node.js, Go and Java examples, under `conveyor check-service` and in a real cluster."""
 
 from __future__ import annotations
 
 import asyncio
 import json
 import os
+import re
 import shutil
 import sqlite3
 import subprocess
 import sys
-from collections.abc import Iterable, Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from functools import partial
+from operator import itemgetter
 from pathlib import Path
 
 import grpc
 import pytest
 from harness.apps import app
 from harness.deployment import deployed
+from harness.servers import programs
 
-from conveyor_cli.processes import wait_until
+from conveyor_cli.processes import LocalProcess, free_ports, program, wait_until
+from conveyor_grpc.errors import ControlError
 from conveyor_sdk import PushClient
 from conveyor_sdk.carrier import Origin, lineage
 from conveyor_sdk.wire import record_pb2, sink_pb2, state_pb2, transform_pb2
+from conveyor_sdk.wire.info_pb2 import DescribeRequest
+from conveyor_sdk.wire.info_pb2_grpc import ServiceInfoStub
 from conveyor_sdk.wire.sink_pb2_grpc import SinkStub
 from conveyor_sdk.wire.state_pb2_grpc import StageStateStub
 from conveyor_sdk.wire.transform_pb2_grpc import TransformStub
@@ -34,6 +41,32 @@ kind: Pipeline
 metadata: {name: shop}
 spec: {source: orders, steps: [priced, label], sink: journal}
 """
+FOUR_LANGUAGES = """
+apiVersion: conveyor/v1
+kind: Pipeline
+metadata: {name: shop}
+spec:
+  delivery: effectively-once
+  stages:
+    - {id: go, source: go-orders, config: {count: "1000000"}}
+    - {id: java, source: java-orders, config: {count: "1000000"}}
+    - {id: priced, transform: priced}
+    - {id: tax, transform: go-tax}
+    - {id: shipping, transform: java-shipping}
+    - {id: due, transform: due}
+    - {id: go-archive, sink: go-archive}
+    - {id: java-archive, sink: java-archive}
+  edges:
+    - {from: go, to: priced}
+    - {from: java, to: priced}
+    - {from: priced, to: tax}
+    - {from: tax, to: shipping}
+    - {from: shipping, to: due}
+    - {from: due, to: go-archive}
+    - {from: due, to: java-archive}
+"""
+SAMPLE = dict.fromkeys(("product", "quantity", "price", "total", "number", "tax", "shipping"), 2)
+"""A record that every service of the examples accepts."""
 UNREACHABLE = ("ENOTFOUND", "EAI_AGAIN", "ECONNREFUSED", "ETIMEDOUT", "ENETUNREACH")
 VICTIMS = (
     ("totals",),
@@ -47,9 +80,9 @@ VICTIMS = (
 @pytest.fixture(scope="module")
 def node_example(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A clean copy of the example, with its packages installed from the registry."""
-    for program in ("node", "npm"):
-        if shutil.which(program) is None:
-            pytest.skip(f"{program} is not installed")
+    for tool in ("node", "npm"):
+        if shutil.which(tool) is None:
+            pytest.skip(f"{tool} is not installed")
     directory = tmp_path_factory.mktemp("node") / "example"
     shutil.copytree(
         ROOT / "examples" / "node", directory, ignore=shutil.ignore_patterns("node_modules")
@@ -80,6 +113,33 @@ def with_sqlite(node_example: Path) -> Path:
     )
     assert done.returncode == 0, done.stderr
     return node_example
+
+
+def built(language: str, tool: str, root: Path) -> Path:
+    """Build a clean copy of an example with the first commands in its README."""
+    programs.program(tool)
+    directory = root / "examples" / language
+    outputs = shutil.ignore_patterns("wire", "target", "archive")
+    shutil.copytree(ROOT / "examples" / language, directory, ignore=outputs)
+    shutil.copytree(ROOT / "proto", root / "proto")
+    path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
+    commands = re.findall(r"```sh\n(.*?)```", (directory / "README.md").read_text(), re.DOTALL)[0]
+    environment = {**os.environ, "PATH": path}
+    subprocess.run(["nice", "sh", "-ec", commands], cwd=directory, env=environment, check=True)
+    return directory
+
+
+@pytest.fixture(scope="module")
+def go(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
+    """The command of the Go example."""
+    return [str(built("go", "go", tmp_path_factory.mktemp("go")) / "shop")]
+
+
+@pytest.fixture(scope="module")
+def java(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
+    """The command of the Java example."""
+    directory = built("java", "mvn", tmp_path_factory.mktemp("java"))
+    return ["java", "-jar", str(directory / "target" / "shop.jar")]
 
 
 @pytest.mark.asyncio
@@ -293,3 +353,138 @@ def test_node_keeps_each_rule_of_the_page(tmp_path: Path, with_sqlite: Path) -> 
             (0, record_pb2.FAILURE_KIND_RETRY),
             (1, record_pb2.FAILURE_KIND_BUSY),
         ]
+
+
+def check_service(command: Sequence[str], directory: Path, *options: str) -> tuple[int, str]:
+    """Start a service, run every check, and return the exit code and the output."""
+    (port,) = free_ports(1)
+    environment = {"PORT": str(port), "CONVEYOR_PROTOS": str(ROOT / "proto")}
+    service = LocalProcess("service", command, directory / "log", environment, directory=directory)
+    service.start()
+    try:
+        with grpc.insecure_channel(f"127.0.0.1:{port}") as channel:
+            ServiceInfoStub(channel).Describe(DescribeRequest(), wait_for_ready=True, timeout=60)
+        words = [program("conveyor"), "check-service", f"127.0.0.1:{port}", "--records=-"]
+        words += ["--write", "--acknowledge", f"--stop={service.pid}", *options]
+        done = subprocess.run(
+            words, input=json.dumps(SAMPLE), capture_output=True, text=True, check=False
+        )
+    finally:
+        service.kill()
+    assert not done.stderr
+    return done.returncode, done.stdout
+
+
+def skipped_checks(command: Sequence[str], directory: Path) -> set[str]:
+    """Assert that a service passes without warnings, and return the checks that were skipped."""
+    code, output = check_service(command, directory, "--strict", "--output=json")
+    assert code == 0, output
+    checks = json.loads(output)["checks"]
+    return {f"{one['kind']} {one['check']}" for one in checks if one["verdict"] != "passed"}
+
+
+def test_check_service_passes_the_node_transform(tmp_path: Path, node_example: Path) -> None:
+    assert not skipped_checks(["node", str(node_example / "priced.js")], tmp_path)
+
+
+@pytest.mark.long
+def test_check_service_passes_a_python_process(tmp_path: Path) -> None:
+    assert not skipped_checks(app("amount_due"), tmp_path)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("name", ["journal", "counted", "totals"])
+def test_check_service_passes_node_with_storage(
+    tmp_path: Path, with_sqlite: Path, name: str
+) -> None:
+    skipped = skipped_checks(["node", str(with_sqlite / f"{name}.js")], tmp_path)
+    assert skipped == ({"sink failures"} if name == "journal" else set())
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("language", ["go", "java"])
+def test_check_service_passes_a_compiled_example(
+    tmp_path: Path, request: pytest.FixtureRequest, language: str
+) -> None:
+    """The examples omit the optional streaming methods, and their sinks accept any payload."""
+    skipped = skipped_checks(request.getfixturevalue(language), tmp_path)
+    assert skipped == {"transform stream", "sink stream", "sink failures"}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("statement", "code", "line"),
+    [
+        ("JSON.parse(payload)", 0, "warning +failures +one bad record failed the whole call"),
+        ("payload.includes('not') && process.exit(1)", 1, "failed +failures .*\n.* crashed"),
+        ("process.removeAllListeners('SIGTERM')", 0, "warning +shutdown +SIGTERM aborted"),
+        ("process.removeAllListeners('SIGTERM').on('SIGTERM', () => {})", 0, "still runs 5 s"),
+    ],
+    ids=["throws", "crashes", "dies at once", "never exits"],
+)
+def test_check_service_explains_a_faulty_process(
+    tmp_path: Path, node_example: Path, statement: str, code: int, line: str
+) -> None:
+    handler = f"({{records}}) => records.forEach(({{payload}}) => {statement})"
+    script = f"require('{node_example}/conveyor').serve('Sink', {{name: 'faulty'}}, {handler})"
+    found, output = check_service(["node", "-e", script], tmp_path, "--timeout=5")
+    assert re.search(line, output), output
+    assert found == code
+
+
+def archived_order(source: str, offset: int) -> dict[str, object]:
+    quantity, price = offset % 4, 100 + offset
+    amounts = {"total": quantity * price, "tax": price // 5, "shipping": 50 * quantity}
+    order = {"id": f"{source}-{offset}", "quantity": quantity, "price": price}
+    return {**order, **amounts, "due": sum(amounts.values())}
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1200)
+@pytest.mark.asyncio
+async def test_four_languages_survive_a_kill_of_each_process(
+    tmp_path: Path, node_example: Path, go: list[str], java: list[str]
+) -> None:
+    """Both archives end up with exactly one correct file for each order that was read."""
+    environment = {"CONVEYOR_PROTOS": str(ROOT / "proto"), "HEARTBEAT_INTERVAL_SECS": "1"}
+
+    async def committed() -> dict[str, int]:
+        found = {"go": 0, "java": 0}
+        with suppress(ControlError):
+            positions = await running.checkpoints.get_positions("default/shop")
+            found.update({one.stage: one.ordinal for one in positions})
+        return found
+
+    async def advances(after: str) -> None:
+        async def is_beyond(limits: dict[str, int]) -> bool:
+            return all(at > limits.get(name, 0) + 100 for name, at in (await committed()).items())
+
+        await wait_until(partial(is_beyond, {}), f"positions after {after}", timeout_seconds=120)
+        has_moved = partial(is_beyond, await committed())
+        await wait_until(has_moved, f"progress after {after}", timeout_seconds=120)
+
+    async with deployed(tmp_path, routers=1, environment=environment) as running:
+        cluster = running.cluster
+        cluster.add_service("go", go, {"ARCHIVE": str(tmp_path / "go")})
+        cluster.add_service("java", java, {"ARCHIVE": str(tmp_path / "java")})
+        cluster.add_service("node", ["node", str(node_example / "priced.js")])
+        cluster.add_service("python", app("amount_due"))
+        cluster.start()
+        await running.wait_for_services(8, timeout_seconds=120)
+        await running.apply(FOUR_LANGUAGES)
+        await advances("the start")
+        for name, process in cluster.processes.items():
+            process.pause()  # Records pile up, so that the kill interrupts their delivery.
+            await asyncio.sleep(0.3)
+            process.kill()
+            process.start()
+            await advances(f"killing {name}")
+        await running.conveyor("pause", "shop")
+        await running.wait_for_phase("shop", "Stopped", timeout_seconds=120)
+        ends = await committed()
+    expected = [archived_order(name, at) for name in ends for at in range(ends[name]) if at % 4]
+    for language in ("go", "java"):
+        found = [json.loads(file.read_text()) for file in (tmp_path / language).glob("*.json")]
+        assert sorted(found, key=itemgetter("id")) == sorted(expected, key=itemgetter("id"))

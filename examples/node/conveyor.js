@@ -30,7 +30,14 @@ async function serve(kind, description, handle, stageState) {
     { includeDirs: [PROTOS], keepCase: true, longs: String, defaults: true, arrays: true },
   );
   const { [kind]: called, ServiceInfo, StageState } = grpc.loadPackageDefinition(definition).conveyor.service.v1;
-  const respond = async (request) => ({ ...(await handle(request)), batch_id: request.batch_id });
+  const respond = async (request) => {
+    const name = request.call?.service;
+    if (name && name !== description.name) {
+      // The call is meant for an earlier process on this port.
+      throw Object.assign(new Error(`unknown service ${name}`), { code: grpc.status.UNIMPLEMENTED });
+    }
+    return { ...(await handle(request)), batch_id: request.batch_id };
+  };
   const streams = new Set();
   const server = new grpc.Server({ "grpc.max_receive_message_length": MESSAGE_BYTES_MAX });
   server.addService(called.service, {
@@ -44,7 +51,7 @@ async function serve(kind, description, handle, stageState) {
       call.on("data", (request) => {
         const responding = respond(request).then((response) => call.write(response));
         open.add(responding);
-        responding.catch((error) => call.destroy(error)).finally(() => open.delete(responding));
+        responding.catch((error) => call.emit("error", error)).finally(() => open.delete(responding));
       });
       call.on("end", finish);
     },
