@@ -181,7 +181,7 @@ async def test_lost_knowledge_is_reported(tmp_path: Path) -> None:
         assert await shop.client.dead_letter("shop", name) == edited
 
         await shop.client.seek("shop", "start", stage="orders")
-        await shop.becomes(3, "dead-letter", "will read this offset again")
+        await shop.becomes(3, "dead-letter", "may be read again")
         await shop.client.resume("shop")
         await shop.becomes(
             3, "dead-letter", f"earlier reading of this offset left dead letters: {name}"

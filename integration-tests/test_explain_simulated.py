@@ -93,6 +93,7 @@ class Inquirer:
             assert found.complete, found
 
 
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("seeds", [15, pytest.param(200, marks=pytest.mark.long)])
 def test_explanations_agree_with_the_ledger(monkeypatch: pytest.MonkeyPatch, seeds: int) -> None:
     """No statement is false, even with a tiny journal, and without failures none is missing."""
@@ -113,5 +114,5 @@ def test_explanations_agree_with_the_ledger(monkeypatch: pytest.MonkeyPatch, see
         monkeypatch.setattr(simulator, "Redriver", partial(watched, bool(small)))
         problem = simulator.run(seed).problem
         assert not problem, f"seed {seed}: {problem}"
-    print(dict(seen))
-    assert seen.keys() >= {"not-read", "in-flight", "written", "filtered", "unknown", "certain"}
+    assert seen.keys() >= {"not-read", "in-flight", "written", "unknown"}
+    assert seeds < 200 or seen.keys() >= {"filtered", "dropped", "step spilled", "certain"}

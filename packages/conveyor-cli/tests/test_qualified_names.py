@@ -21,9 +21,11 @@ PIPELINE_COMMANDS = [
     "delete pipeline {} --dry-run",
     "describe pipeline {}",
     "dlq drop {} --yes",
+    "dlq edit {} 1@pod-a --revert",
     "dlq ls {}",
     "dlq redrive {} --dry-run",
     "dlq show {} 5e0c11aa",
+    "explain {} --partition 0 --offset 1",
     "get assignments {}",
     "get documents {}",
     "get pipelines {}",
@@ -84,9 +86,8 @@ def test_the_list_has_every_command_with_a_pipeline_argument():
 @pytest.mark.parametrize("line", PIPELINE_COMMANDS)
 def test_a_qualified_name_means_the_same_as_the_option(clicks, run, line, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    code = {"checkpoint trigger": 4, "dlq ls": 4, "dlq show": 3, "seek": 3}.get(
-        line.partition(" {}")[0], 0
-    )
+    not_found = dict.fromkeys(("dlq edit", "dlq show", "explain", "seek"), 3)
+    code = {"checkpoint trigger": 4, "dlq ls": 4, **not_found}.get(line.partition(" {}")[0], 0)
     for name in ("clicks -n shop", "shop/clicks", "shop/clicks -n shop"):
         output = run(*line.format(name).split(), code=code).output
         assert "default/" not in output

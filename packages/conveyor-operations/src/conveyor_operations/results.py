@@ -291,6 +291,8 @@ class TappedRecord:
         event_time: The event time in RFC 3339 format, or None.
         headers: The record's headers.
         value: The decoded value if it is JSON; otherwise text, or hexadecimal if it is binary.
+        partition: The partition of its source record, or None for a row of a table.
+        offset: That record's offset, for `explain`.
     """
 
     at: datetime
@@ -301,6 +303,8 @@ class TappedRecord:
     event_time: str | None
     headers: Mapping[str, str]
     value: Any
+    partition: str | None = None
+    offset: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -30,7 +30,7 @@ def knows(journal: Journal, pipeline: str, offset: int) -> bool:
 
 @given(st.dictionaries(st.integers(0, 19), st.sampled_from([0, 5, 256, 2**56])), st.booleans())
 def test_exactly_the_recorded_offsets_are_found(changes: dict[int, int], merged: bool) -> None:
-    """Neither compression, unaligned bytes nor another partition causes a false match."""
+    """Neither unaligned bytes nor another partition causes a false match."""
     offsets, journal = [changes.get(place, place) for place in range(20)], Journal(100_000)
     written = merge_frames([frame(offsets), *[frame(range(30), "other")] * merged])
     sink_of(journal, "p").add(0, "written", written, without={0})
@@ -54,3 +54,10 @@ def test_a_busy_pipeline_evicts_only_its_own_entries(size: int) -> None:
     assert used < 300_000
     assert [knows(journal, "busy", offset) for offset in (0, 999_000)] == [False, True]
     assert knows(journal, "quiet", 7)
+
+
+def test_consecutive_source_offsets_take_constant_space() -> None:
+    """Their column alone would not fit."""
+    journal = Journal(1_000)
+    sink_of(journal, "p").add(0, "read", frame(range(5, 2_000)), about=(0, 2_000, None))
+    assert [one for one in (4, 5, 1_999, 2_000) if knows(journal, "p", one)] == [5, 1_999]

@@ -128,6 +128,8 @@ class Evidence:
         steps = trail.described(trail.with_gaps(facts), self.stages)
         kinds, words = {step.kind for step in steps}, _summary(steps)
         complete = is_whole and kinds.isdisjoint(trail.GAPS)
+        if table is not None and not doubt and not _has_row(table, self.offset):
+            words += " (if a row has this offset; its table's offsets have gaps)"
         if not complete:
             notes.append(f"Some steps are missing. {_FORGOTTEN}")
         if "dropped" in kinds:
@@ -148,6 +150,8 @@ class Evidence:
         reader, end = self.reader, self._next_offset
         if self.offset >= end and (reader is not None or (self.committed and not self.silent)):
             yield f"The source resumes at offset {end}, so it will read this offset again."
+        elif not (reader or self.committed or self.silent):
+            yield "The partition has no committed position, so this offset may be read again."
         elif reader is not None and reader.term > term:
             yield "This happened before the partition's latest seek or reassignment."
         letters = [
@@ -208,9 +212,11 @@ def _listed(phrases: list[str], separator: str) -> str:
     return separator.join([*phrases[:_PHRASES_MAX], *([f"and {more} more"] if more > 0 else [])])
 
 
+def _has_row(table: wire.TracedTable, offset: int) -> bool:
+    is_consecutive = table.offsets[-1] - table.first_offset + 1 == table.rows
+    return is_consecutive or offset in (table.first_offset, *table.offsets)
+
+
 def _table_note(table: wire.TracedTable) -> str:
     first, last = table.first_offset, table.offsets[-1]
-    gaps = " Not every offset in that range has a row." if last - first >= table.rows else ""
-    return (
-        f"Offsets {first} to {last} were read and tracked as one table of {table.rows} rows.{gaps}"
-    )
+    return f"Offsets {first} to {last} were read and tracked as one table of {table.rows} rows."

@@ -72,7 +72,8 @@ async def explain_record(
             break
     if not (evidence.committed or evidence.reader or evidence.silent or found.steps):
         raise MissingError(
-            f"nothing is known about partition {partition!r} of {source}", _choices(known)
+            f"partition {partition!r} of {source} does not exist, or is yet to be read",
+            _choices(known),
         )
     return found
 

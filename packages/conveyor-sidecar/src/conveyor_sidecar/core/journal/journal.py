@@ -12,8 +12,7 @@ from collections import deque
 from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
-from conveyor_sdk.carrier import native
-from conveyor_sdk.carrier.columns import is_ascending, is_uniform
+from conveyor_sdk.carrier.columns import is_uniform
 from conveyor_sdk.carrier.frame import Frame
 from conveyor_sdk.carrier.lineage import Origin
 from conveyor_sidecar.core.source.batches import Cut
@@ -34,29 +33,32 @@ Entry = tuple[
 """Its size in memory, its stage, and the arguments of `StageJournal.add`."""
 
 _ENTRY_BYTES, _IDS_BYTES, _PLACE_BYTES = 200, 250, 100
-_COMPRESSED_FROM = 16
 _EVICTED_SHARE = 256
 """Eviction frees this fraction of the limit at once, so that it rarely compares the pipelines."""
 
 
-def ids_of(frame: Frame, ascends: bool = False) -> Ids:
-    """Return the IDs of a frame's records. Consecutive offsets take constant space.
+def ids_of(frame: Frame, shared: bytes | None = None, ascends: bool = False) -> Ids:
+    """Return the IDs of a frame's records.
 
-    `ascends` saves the check that the offsets ascend, which is too slow without compiled loops.
+    Args:
+        frame: The records.
+        shared: An offsets column whose size has already been counted.
+        ascends: Whether the offsets are known to ascend, so that consecutive ones can be stored as
+            a range. Checking that for every frame would double the journal's CPU time.
     """
     count, origins, indexes = frame.count, frame.origins, frame.origin_indexes_column
     column, paths, rows = frame.offsets_column, frame.paths_column, frame.rows_column
     if count == 1:
         return _IDS_BYTES, 1, origins, indexes, column, paths, rows
-    offsets: bytes | range = column
-    if count >= _COMPRESSED_FROM:
+    if paths and is_uniform(paths):
+        paths = paths[:8]
+    size = _IDS_BYTES + 8 * len(origins) + len(indexes) + len(paths) + len(rows)
+    if ascends:
         first, last = int.from_bytes(column[:8], "little"), int.from_bytes(column[-8:], "little")
-        if last - first == count - 1 and (ascends or (native.COMPILED and is_ascending(column))):
-            offsets, column = range(first, last + 1), b""
-        if is_uniform(paths):
-            paths = paths[:8]
-    size = _IDS_BYTES + 8 * len(origins) + len(indexes) + len(column) + len(paths) + len(rows)
-    return size, count, origins, indexes, offsets, paths, rows
+        if last - first == count - 1:
+            return size, count, origins, indexes, range(first, last + 1), paths, rows
+    size += 0 if column is shared else len(column)
+    return size, count, origins, indexes, column, paths, rows
 
 
 class StageNames(NamedTuple):
@@ -149,11 +151,10 @@ class StageJournal:
             about: The span of a source's batch, or the consumer of the edge that the records were
                 removed from.
         """
-        ids, made = ids_of(frame, kind == "read"), None
+        ids, made = ids_of(frame, ascends=kind == "read"), None
         size = _ENTRY_BYTES + ids[0]
         if outputs is not None:
-            ascends = type(ids[4]) is range and outputs.offsets_column is frame.offsets_column
-            made = ids_of(outputs, ascends)
+            made = ids_of(outputs, frame.offsets_column)
             size += made[0]
         if without:
             size += _PLACE_BYTES * len(without)
