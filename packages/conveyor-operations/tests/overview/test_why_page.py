@@ -16,10 +16,10 @@ def shown(sentence: ast.expr) -> str:
     """Return a message as the page shows it, with `…` for each placeholder."""
     if isinstance(sentence, ast.Constant):
         return str(sentence.value)
+    if isinstance(sentence, ast.FormattedValue):
+        return why.WAITS_FOR_CONFIG if ast.unparse(sentence.value) == "WAITS_FOR_CONFIG" else "…"
     assert isinstance(sentence, ast.JoinedStr)
-    return "".join(
-        str(part.value) if isinstance(part, ast.Constant) else "…" for part in sentence.values
-    )
+    return "".join(map(shown, sentence.values))
 
 
 def test_the_page_has_every_reason_and_no_other() -> None:
