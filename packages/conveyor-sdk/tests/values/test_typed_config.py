@@ -14,7 +14,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from conveyor_sdk import ConfigError, DefinitionError, Record, lookup, sink, source, transform
+from conveyor_sdk import (
+    ConfigError,
+    DefinitionError,
+    Record,
+    SdkError,
+    lookup,
+    sink,
+    source,
+    transform,
+)
 from conveyor_sdk.destinations import SqliteDatabase
 from conveyor_sdk.testing import run_pipeline, source_of
 from conveyor_sdk.values.typed_config import TypedConfig
@@ -177,6 +186,8 @@ def test_every_kind_of_function_receives_it(hint, is_transactional, tmp_path):
     assert list(seen.values()) == [Plain(Decimal(2))] * 9
     with pytest.raises(ConfigError, match="stage rows: config: missing key 'rate'"):
         run_pipeline(rows, out)
+    with pytest.raises(SdkError, match="pass the value of 'rate' as a string"):
+        run_pipeline(rows, out, config={"rate": 2})
 
 
 def test_a_value_or_a_default_may_be_named_config(caplog):

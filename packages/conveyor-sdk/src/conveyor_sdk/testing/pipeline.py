@@ -248,6 +248,9 @@ def _check_stages(stages: Sequence[Stage], records: int | None) -> None:
     for stage in stages:
         if isinstance(stage.service, Source) and not stage.service.bounded and records is None:
             raise SdkError(f"source {stage.name} is not bounded; pass records= to limit the run")
+        for key, value in stage.config.items():
+            if not isinstance(value, str | bytes):
+                raise SdkError(f"config: pass the value of {key!r} as a string, as a cluster does")
         try:
             if stage.service is not None:
                 stage.service.config_argument(stage.config)
