@@ -12,6 +12,7 @@ import conveyor.service.v1.SourceOuterClass.ReadResponse;
 import conveyor.service.v1.SourceOuterClass.Revoked;
 import conveyor.service.v1.SourceOuterClass.SourceBatch;
 import io.grpc.Context;
+import io.grpc.Status;
 import io.grpc.stub.StreamObserver;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ScheduledExecutorService;
@@ -62,7 +63,12 @@ final class Orders extends SourceGrpc.SourceImplBase {
         if (Main.rejectUnknown(request.getCall(), INFO, responses)) {
           return;
         }
-        count = Long.parseLong(request.getCall().getConfigOrDefault("count", "100"));
+        try {
+          count = Long.parseUnsignedLong(request.getCall().getConfigOrDefault("count", "100"));
+        } catch (NumberFormatException e) {
+          responses.onError(Status.INVALID_ARGUMENT.withDescription("invalid count: " + e.getMessage()).asException());
+          return;
+        }
       }
       switch (request.getMessageCase()) {
         case OPEN -> {
