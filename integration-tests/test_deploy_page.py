@@ -58,8 +58,8 @@ def root(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
         for name, content in re.findall(r'title="(.*?)"\n(.*?)```', text, re.DOTALL):
             Path(name).write_text(content)
         yield Path(directory)
-        for log in sorted([*Path().glob("*.log"), *Path().glob("logs/*")]):
-            print(f"--- {log}\n{log.read_text()[-1500:]}")
+        for log in sorted([*Path().glob("*.log"), *Path().glob("*/*.log")]):
+            print(f"--- {log}\n{log.read_text()[-1000:]}")
 
 
 @pytest.fixture
@@ -170,6 +170,31 @@ def test_from_dev_to_three_routers_an_upgrade_and_a_restore(
         assert "have no pipelines" in "".join(shell.run("systemctl start conveyor-shop.target"))
 
 
+def test_a_deployment_from_scratch_changes_its_stages_only_when_drained(
+    root: Path, machine: dict[str, str]
+) -> None:
+    shop, work = root / "shop", root / "var/lib/conveyor-shop/project"
+    port, start = free_base(34) + 1, "systemctl start conveyor-shop.target"
+    conveyor("generate", "systemd", "shop", "--out=old", f"--base-port={port}")
+    append(shop / "services.py", "@transform\ndef marked(row: dict):")
+    append(shop / "services.py", "    return {**row, 'total': row['total'] + '!'}")
+    replace(shop / "pipeline.yaml", "[totals]", "[totals, marked]")
+    conveyor("generate", "systemd", "shop", "--out=new", f"--base-port={port}")
+    with closing(Shell(root, machine)) as shell:
+        succeed(shell, "sudo sh old/install.sh && sudo cp shop/.env /etc/conveyor-shop/project.env")
+        shutil.copy(shop / "orders.csv", work)
+        succeed(shell, f"sudo /opt/conveyor-shop/migrate skip && {start}")
+        expect(work, TOTALS[:2])
+        assert "was not drained" in "".join(shell.run("sudo sh new/install.sh"))
+        append(work / "orders.csv", "3,5")
+        succeed(shell, f"sudo sh old/install.sh && {start}")
+        expect(work, TOTALS)
+        succeed(shell, f"conveyor pause shop -e 127.0.0.1:{port + 1}")
+        append(work / "orders.csv", "4,1")
+        succeed(shell, "sudo sh new/install.sh")
+        expect(work, [*TOTALS, "36 EUR!"])
+
+
 def test_secured_units_take_over_from_a_killed_session_and_its_bucket(
     root: Path, machine: dict[str, str], minio: MinioServer
 ) -> None:
@@ -205,8 +230,10 @@ def test_secured_units_take_over_from_a_killed_session_and_its_bucket(
 
 
 def export_with_connectors(shop: Path) -> None:
-    """Add a pipeline of tables with a journal, a secret file and a dead letter, and run both."""
+    """Add pipelines of tables with journals, a secret file and dead letters, and run them all."""
     (shop / "files.yaml").write_text(FILES)
+    bounded = FILES.replace("name: files", "name: once").replace("files.sqlite", "once.sqlite")
+    (shop / "once.yaml").write_text(bounded.replace('*.csv", watch: true', '1.csv"'))
     (shop / "inbox").mkdir()
     (shop / "inbox/1.csv").write_text("id,total\n1,a\nbad,b\n3,c\n")
     (shop / "secrets/db").mkdir(parents=True)
@@ -215,6 +242,7 @@ def export_with_connectors(shop: Path) -> None:
     with dev_session.running(shop, signal.SIGINT):
         expect(shop, TOTALS[:2])
         expect(shop, ["a", "c"], "files")
+        expect(shop, ["a", "c"], "once")
     conveyor("migrate", "export", "shop", "shop.state")
 
 
@@ -227,6 +255,8 @@ def check_resumption(cluster: LocalCluster, router: Container, work: Path) -> No
     assert router.start(cluster, "conveyor", "get", "pipelines", "--timeout=2").join(60) > 0
     router.run(cluster, "conveyor", "login", "--data-dir", "/data/router")
     assert "1.csv" in router.run(cluster, "conveyor", "dlq", "ls", "files", "-o", "json")
+    until(lambda: "Completed" in router.run(cluster, "conveyor", "get", "pipeline", "once"))
+    expect(work, ["a", "c"], "once")
 
 
 @pytest.mark.servers

@@ -79,9 +79,10 @@ def _project_data(project: Project, exclude: Sequence[str]) -> dict[str, Path]:
     found = {}
     for path in paths_in(top, exclude):
         name = path.relative_to(top)
-        if path.is_symlink() and not path.is_file():
+        # The journal of a linked database is beside the target, so a copy could be incomplete.
+        if path.is_symlink() and not is_code(path, project):
             raise CommandFailed(
-                f"{name} is a symbolic link, but not to a file",
+                f"{name} is a symbolic link",
                 next_move=f"replace it with its target, or give --exclude {name} and mount it",
             )
         if (path.is_file() or path.is_dir()) and not is_code(path, project):

@@ -44,6 +44,7 @@ TIMEOUT_S = 30.0
 SERVICES_S = 60.0
 """How long a rejection is not reported, because the services may still be starting."""
 RETRY_S = 2.0
+_NEEDS_DRAIN = "only while no record is in flight"
 
 
 class UndecidedError(CommandFailed):
@@ -170,6 +171,16 @@ class Preparation:
         self.log.say("prepare", "the routers have the imported positions")
 
     async def _pause(self, admin: RouterAdminClient) -> None:
+        """Pause the pipelines. Without a sidecar, that cannot drain the records in flight."""
+        documents = [one.canonical() for one in load_checked(self._files).documents]
+        for answer in (await admin.apply(documents, dry_run=True)).documents:
+            if any(_NEEDS_DRAIN in problem.message for problem in answer.problems):
+                raise CommandFailed(
+                    f"the stages or edges of the exactly-once pipeline {answer.name} have changed, "
+                    "but it was not drained, so records could be written twice",
+                    next_move="start the previous version, run `conveyor pause "
+                    f"{answer.namespace}/{answer.name}`, and deploy this version again",
+                )
         self.volume.write(APPLIED, "")
         for namespace, name, *_ in json.loads(self.volume.read(PIPELINES) or "[]"):
             with suppress(NotFoundError):

@@ -62,11 +62,14 @@ def _installed_from() -> Path:
 
 def _source_archive(package: Path, stem: str) -> bytes:
     """Pack a package reproducibly. It is compiled where it is installed, for that platform."""
-    packed = io.BytesIO()
+    packed, checkout = io.BytesIO(), package.parents[1]
+    paths = {one: package for one in (*package.glob("[!.]*"), *package.glob("src/**/*"))}
+    if package.name == "conveyor-sdk":  # Its wheel includes the wire contract.
+        paths |= dict.fromkeys(checkout.glob("proto/**/*.proto"), checkout)
     with zipfile.ZipFile(packed, "w") as archive:
-        for path in sorted([*package.glob("[!.]*"), *package.glob("src/**/*")]):
+        for path, top in sorted(paths.items()):
             if path.is_file() and path.suffix not in (".pyc", ".so"):
-                member = zipfile.ZipInfo(f"{stem}/{path.relative_to(package)}")
+                member = zipfile.ZipInfo(f"{stem}/{path.relative_to(top)}")
                 archive.writestr(member, path.read_bytes(), zipfile.ZIP_DEFLATED)
     return packed.getvalue()
 
