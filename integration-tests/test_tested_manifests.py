@@ -87,9 +87,8 @@ class Project:
         run = self.predicted
         assert all([run.crashes, run.filtered, run.dead_letters, *run.written_to.values()])
         wait_for(lambda: "Completed" in self.log())
-        filtered = run.filtered + 2  # A sidecar also counts end-of-input records without outputs.
         counts = (
-            f"{run.records_read} read, {len(run.written)} written, {filtered} filtered, "
+            f"{run.records_read} read, {len(run.written)} written, {run.filtered} filtered, "
             f"{len(run.dead_letters)} dead letters"
         )
         print("predicted:", counts)

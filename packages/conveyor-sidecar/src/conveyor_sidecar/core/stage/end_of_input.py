@@ -185,8 +185,13 @@ class EndOfInput:
         partition.drop()
 
 
+def has_control_records(tracked: TrackedFrame) -> bool:
+    """Return whether a frame includes an end-of-input record or a tick."""
+    return any(isinstance(ack, Reading) for ack in tracked.acks)
+
+
 def asks_on(tracked: TrackedFrame, place: int = 0) -> bool:
     """Return whether a record is an end-of-input record or a tick, which others may follow."""
-    return any(isinstance(ack, Reading) for ack in tracked.acks) and any(
+    return has_control_records(tracked) and any(
         kind in tracked.frame.select([place]).body for kind in _TYPES
     )

@@ -49,7 +49,7 @@ from conveyor_sidecar.core.stage.bad_rows import rows_problem
 from conveyor_sidecar.core.stage.calls import Calls
 from conveyor_sidecar.core.stage.dead_letters import PendingDeadLetters
 from conveyor_sidecar.core.stage.dead_outputs import dead_outputs, live_outputs
-from conveyor_sidecar.core.stage.end_of_input import EndOfInput, asks_on
+from conveyor_sidecar.core.stage.end_of_input import EndOfInput, asks_on, has_control_records
 from conveyor_sidecar.core.stage.nacks import Nacks
 from conveyor_sidecar.core.stage.response_checks import failures_problem, outputs_problem
 from conveyor_sidecar.core.stage.service_marks import ServiceMarks
@@ -451,6 +451,10 @@ class Runner:
         if inputs.rows_column:
             passed = _passed_rows(inputs, parents, frame)
             filtered = _handled_rows(inputs, again, failures) - passed
+        if filtered and has_control_records(tracked):
+            others = _unhandled(again, failures).union(parents)
+            ends = sum([asks_on(tracked, one) for one in range(inputs.count) if one not in others])
+            passed, filtered = passed + ends, filtered - ends
         self._counters.passed += passed
         self._counters.filtered += filtered
         self.calls.succeeded(handled)
