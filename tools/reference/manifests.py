@@ -33,6 +33,7 @@ HEADINGS = {
     "Edge": "Edge",
     "SpillPolicy": "Spill",
     "DeadLetterPolicy": "Dead letters",
+    "CheckpointPolicy": "Checkpoints",
     "ServiceDocument": "Service",
     "ServiceSpec": "Service spec",
     "Match": "Match",

@@ -41,6 +41,15 @@ groups:
       conveyor: NAMESPACE/RELEASE
     annotations:
       summary: Automatic backups are failing. The leader's log has the cause.
+  - alert: ConveyorCheckpoints
+    expr: max by (pipeline) (conveyor_router_checkpoint_failing{conveyor="NAMESPACE/RELEASE"} + conveyor_router_checkpoint_overdue{conveyor="NAMESPACE/RELEASE"})
+      > 0
+    for: 15m
+    labels:
+      severity: warning
+      conveyor: NAMESPACE/RELEASE
+    annotations:
+      summary: Scheduled checkpoints are failing or overdue. Run conveyor why PIPELINE.
   - alert: ConveyorElections
     expr: sum(increase(conveyor_raft_elections_won_total{conveyor="NAMESPACE/RELEASE"}[1h])) > 3
     labels:

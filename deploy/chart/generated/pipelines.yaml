@@ -279,6 +279,26 @@ spec:
                       that needs to dead-letter a record blocks, so nothing is dropped. Range: 64KiB to 1024GiB. Default:
                       1GiB.'
                     pattern: ^\s*([0-9]{1,15}(\.0{1,6})?B|[0-9]{1,15}(\.[0-9]{1,6})?(KiB|MiB|GiB))\s*$
+              checkpoints:
+                type: object
+                description: Schedule on which the cluster saves the pipeline's positions and state. If unset, checkpoints
+                  are taken only on request.
+                properties:
+                  every:
+                    type: string
+                    description: 'Time from the end of one checkpoint to the start of the next. A checkpoint is skipped if
+                      the pipeline is not running or has read nothing new. Range: 1s to 366d.'
+                    pattern: ^\s*([0-9]{1,15}(\.0{1,6})?ms|[0-9]{1,15}(\.[0-9]{1,6})?(s|m|h|d))\s*$
+                  keep:
+                    type: integer
+                    description: 'Number of scheduled checkpoints to retain. Manual checkpoints are never deleted. Default:
+                      24.'
+                    minimum: 1
+                    maximum: 1000
+                  to:
+                    x-kubernetes-preserve-unknown-fields: true
+                required:
+                - every
               source:
                 type: string
                 description: In the short form, the name of the source service.

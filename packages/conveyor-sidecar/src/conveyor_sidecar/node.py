@@ -306,9 +306,6 @@ class SidecarNode:
             secure=in_the_clear if security is None else security.streams,
         )
         stack.push_async_callback(self._remote.close)
-        self._ingress = Ingress(
-            self._local.pushed, self._session.register_soon, streams_max=limits.connections_max
-        )
         self._data_plane = DataPlane(
             self._post,
             self._addresses.listen_address,
@@ -343,6 +340,11 @@ class SidecarNode:
 
     def _add_services(self, server: DataPlane) -> None:
         """Register the gRPC services for push clients and operators."""
+        self._ingress = Ingress(
+            self._local.pushed,
+            self._session.register_soon,
+            streams_max=self._settings.data_plane.connections_max,
+        )
         server.add(INGRESS_SERVICE, self._ingress, add_ingress)
         traces = RecordTraces(lambda: self._engine, self._letters.store)
         accounts = AccountsServicer(lambda: self._heartbeat(revision_applied=0), traces)
