@@ -6,6 +6,7 @@ import random
 import pytest
 import pytest_asyncio
 
+from conveyor_grpc.convert.latency import packed_latency
 from conveyor_grpc.wire.sidecar_pb2 import SidecarHeartbeatRequest
 from conveyor_router.history.recorder import Recorder
 from conveyor_router.history.series import COLUMNS, DAY_STEP_MS
@@ -37,8 +38,7 @@ class Bench:
         beat.dead_letters.add(pipeline=FLIGHTS, records=2)
         if not self.is_old_release:
             beat.uptime_ms = count
-            beat.stages[0].latency_bounds_ms.extend([900, 20])
-            beat.stages[0].latency_records.extend([count // 50, count - count // 50])
+            beat.stages[0].latency = packed_latency({900: count // 50, 20: count - count // 50})
         return beat
 
     def run(self, seconds, sidecars="ab"):

@@ -874,8 +874,7 @@ class StageCounters(_message.Message):
     CUT_WAIT_MS_FIELD_NUMBER: _builtins.int
     BACKLOG_FIELD_NUMBER: _builtins.int
     CALLS_FAILED_FIELD_NUMBER: _builtins.int
-    LATENCY_BOUNDS_MS_FIELD_NUMBER: _builtins.int
-    LATENCY_RECORDS_FIELD_NUMBER: _builtins.int
+    LATENCY_FIELD_NUMBER: _builtins.int
     pipeline: _builtins.str
     stage: _builtins.str
     records_in: _builtins.int
@@ -926,6 +925,10 @@ class StageCounters(_message.Message):
     """Gauge, for sources: the records that the service has yet to read. Unset if it reports none."""
     calls_failed: _builtins.int
     """Calls without a usable response."""
+    latency: _builtins.bytes
+    """For sources, a histogram of the time from reading a record until its acknowledgement. Each
+    bucket is its upper bound in milliseconds (uint32) and its records (uint64), little-endian.
+    """
     @_builtins.property
     def released(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """For a source, the draining partitions that have no records left here. For other stages, the
@@ -937,14 +940,6 @@ class StageCounters(_message.Message):
     def watermark(self) -> Global___StageWatermark:
         """The current watermark. Unset if not reported."""
 
-    @_builtins.property
-    def latency_bounds_ms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """For sources, a histogram of the time from reading a record until its acknowledgement: the
-        inclusive upper bounds of the buckets in use, and the number of records in each.
-        """
-
-    @_builtins.property
-    def latency_records(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     def __init__(
         self,
         *,
@@ -978,12 +973,11 @@ class StageCounters(_message.Message):
         cut_wait_ms: _builtins.int = ...,
         backlog: _builtins.int | None = ...,
         calls_failed: _builtins.int = ...,
-        latency_bounds_ms: _abc.Iterable[_builtins.int] | None = ...,
-        latency_records: _abc.Iterable[_builtins.int] | None = ...,
+        latency: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_backlog", b"_backlog", "backlog", b"backlog", "watermark", b"watermark"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backlog", b"_backlog", "backlog", b"backlog", "bytes_in", b"bytes_in", "bytes_out", b"bytes_out", "calls", b"calls", "calls_failed", b"calls_failed", "calls_open", b"calls_open", "credit_wait_ms", b"credit_wait_ms", "cut_wait_ms", b"cut_wait_ms", "dead_lettered", b"dead_lettered", "deserted", b"deserted", "dropped", b"dropped", "duplicates", b"duplicates", "filtered", b"filtered", "last_error", b"last_error", "latency_bounds_ms", b"latency_bounds_ms", "latency_records", b"latency_records", "letters_refused", b"letters_refused", "oldest_call_ms", b"oldest_call_ms", "oldest_open_ms", b"oldest_open_ms", "open_bytes", b"open_bytes", "open_records", b"open_records", "pipeline", b"pipeline", "put_off", b"put_off", "records_in", b"records_in", "records_out", b"records_out", "released", b"released", "retried", b"retried", "stage", b"stage", "stalled_ms", b"stalled_ms", "uncommitted", b"uncommitted", "unread", b"unread", "watermark", b"watermark"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backlog", b"_backlog", "backlog", b"backlog", "bytes_in", b"bytes_in", "bytes_out", b"bytes_out", "calls", b"calls", "calls_failed", b"calls_failed", "calls_open", b"calls_open", "credit_wait_ms", b"credit_wait_ms", "cut_wait_ms", b"cut_wait_ms", "dead_lettered", b"dead_lettered", "deserted", b"deserted", "dropped", b"dropped", "duplicates", b"duplicates", "filtered", b"filtered", "last_error", b"last_error", "latency", b"latency", "letters_refused", b"letters_refused", "oldest_call_ms", b"oldest_call_ms", "oldest_open_ms", b"oldest_open_ms", "open_bytes", b"open_bytes", "open_records", b"open_records", "pipeline", b"pipeline", "put_off", b"put_off", "records_in", b"records_in", "records_out", b"records_out", "released", b"released", "retried", b"retried", "stage", b"stage", "stalled_ms", b"stalled_ms", "uncommitted", b"uncommitted", "unread", b"unread", "watermark", b"watermark"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__backlog: _TypeAlias = _typing.Literal["backlog"]  # noqa: Y015
     _WhichOneofArgType__backlog: _TypeAlias = _typing.Literal["_backlog", b"_backlog"]  # noqa: Y015

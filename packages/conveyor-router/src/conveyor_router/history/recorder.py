@@ -17,6 +17,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
+from conveyor_grpc.convert.latency import latency_of
 from conveyor_grpc.wire.sidecar_pb2 import DeadLetterCount, SidecarHeartbeatRequest, StageCounters
 from conveyor_raft.router import InstanceAssignment, RouterState
 from conveyor_registry import parsed_pipeline
@@ -204,8 +205,8 @@ def _count(
             for tally, share in into:
                 tally.counts[place] += increase * share
     if kind == "Source":
-        earlier = dict(zip(before.latency_bounds_ms, before.latency_records, strict=False))
-        for bound, records in zip(now.latency_bounds_ms, now.latency_records, strict=False):
+        earlier = latency_of(before.latency)
+        for bound, records in latency_of(now.latency).items():
             if (increase := records - earlier.get(bound, 0)) > 0:
                 for tally, share in into:
                     tally.latency[bound] += increase * share

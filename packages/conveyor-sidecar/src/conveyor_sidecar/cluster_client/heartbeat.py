@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from conveyor_grpc.convert.latency import packed_latency
 from conveyor_grpc.wire import sidecar_pb2 as wire
 from conveyor_sidecar.cluster_client.registration import SidecarIdentity
 from conveyor_sidecar.core.account.statistics import EngineStatistics, StageCounters, StageWatermark
@@ -166,6 +167,5 @@ def _stage(pipeline: str, stage: str, counters: StageCounters) -> wire.StageCoun
         duplicates=counters.duplicates,
         credit_wait_ms=counters.credit_wait_ms,
         calls_failed=counters.calls_failed,
-        latency_bounds_ms=list(counters.latency.records),
-        latency_records=list(counters.latency.records.values()),
+        latency=packed_latency(counters.latency.records),
     )
