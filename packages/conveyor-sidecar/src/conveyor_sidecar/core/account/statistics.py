@@ -23,7 +23,7 @@ class StageCounters:
         called: Passed to the service, including retries.
         emitted: Emitted to outgoing edges; a record for two edges counts twice.
         written: Accepted by the sink.
-        passed: Inputs of a transform that produced outputs, and a sink's end-of-input records.
+        passed: Inputs of a transform that produced outputs, end-of-input records and ticks.
         filtered: Inputs of a transform that produced no output.
         rejected: Failed permanently or on their last attempt; they become dead letters.
         abandoned: Discarded unprocessed because no lane awaits them; their sender retains them.
