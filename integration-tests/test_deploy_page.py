@@ -357,7 +357,6 @@ def test_the_packages_install_without_asking_an_index_for_conveyor(root: Path) -
     subprocess.run([sys.executable, "-m", "venv", "env"], check=True)
     command = ["sh", "deploy/packages/install.sh", f"{root}/env", "conveyor", "router", "project"]
     assert "Collecting conveyor" not in subprocess.check_output(command, text=True)
-    subprocess.run(["env/bin/pip", "check"], check=True)
     serve = ["env/bin/conveyor", "serve", "services.py", "--project=deploy/release/code", "--list"]
     assert len(json.loads(subprocess.check_output(serve))) == 3
     for name in ("conveyor-router", "conveyor-sidecar", "conveyor-connectors"):

@@ -271,3 +271,18 @@ async def test_stages_change_under_records_only_for_who_sets_a_stopped_pipeline_
             answer = await cluster.admin.apply([other], dry_run=dry_run, nothing_under_way=True)
             told = " ".join(one.message for one in answer.documents[0].problems)
             assert ("no record is in flight" in told) != dry_run
+
+
+@pytest.mark.asyncio
+async def test_a_pause_needs_no_services_but_any_other_change_does(cluster: Any) -> None:
+    def service(kind: str, name: str, **declares: bool) -> bytes:
+        head = {"apiVersion": "conveyor/v1", "kind": kind, "metadata": {"name": name}}
+        return json.dumps({**head, "spec": {"declares": declares} if declares else {}}).encode()
+
+    spec = {"delivery": "exactly-once", "source": "in", "sink": "out"}
+    ends = [service("Source", "in", stableOffsets=True), service("Sink", "out", transactional=True)]
+    assert (await cluster.admin.apply([*ends, cluster.pipeline(**spec)])).applied
+    assert (await cluster.admin.apply([service("Source", "in")])).applied
+    for change, outcome in (({"steps": ["mid"]}, REFUSED), ({}, UPDATED)):
+        paused = cluster.pipeline(**spec, **change, enabled=False)
+        assert outcomes(await cluster.admin.apply([paused])) == [outcome]

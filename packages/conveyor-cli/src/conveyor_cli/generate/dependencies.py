@@ -63,7 +63,7 @@ def _installed_from() -> Path:
 def _source_archive(package: Path, stem: str) -> bytes:
     """Pack a package reproducibly. It is compiled where it is installed, for that platform."""
     packed, checkout = io.BytesIO(), package.parents[1]
-    paths = {one: package for one in (*package.glob("[!.]*"), *package.glob("src/**/*"))}
+    paths = dict.fromkeys((*package.glob("[!.]*"), *package.glob("src/**/*")), package)
     if package.name == "conveyor-sdk":  # Its wheel includes the wire contract.
         paths |= dict.fromkeys(checkout.glob("proto/**/*.proto"), checkout)
     with zipfile.ZipFile(packed, "w") as archive:

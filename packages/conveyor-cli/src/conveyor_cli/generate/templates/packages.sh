@@ -10,5 +10,6 @@ for part; do
     find "./$part" \( -name '*.whl' -o -name '*.zip' \) -exec "$python" -m pip install --no-deps {} +
     if [ -e "$part/requirements.txt" ]; then
         "$python" -m pip install --requirement "$part/requirements.txt"
+        "$python" -m pip check
     fi
 done
