@@ -75,3 +75,15 @@ def test_a_stopped_one_may_change_if_it_was_drained(running, drained: bool) -> N
     assert running.phase()[0] is PipelinePhase.STOPPED
     assert refused(running, **EXACTLY, **OTHERS) is not drained
     assert parsed_pipeline(running.state.pipelines[P].manifest).delivery == "exactly-once"
+
+
+@pytest.mark.parametrize("lost", ["a", "abc"])
+def test_a_pause_without_the_source_drains_nothing(running, lost) -> None:
+    for sidecar in lost:
+        running.raft.apply(RouterCommand.DeregisterSidecar(sidecar_id=sidecar))
+    running.settle()
+    running.raft.apply(RouterCommand.DisablePipeline(pipeline_id=P))
+    running.settle()
+    assert running.phase()[0] is PipelinePhase.STOPPED
+    assert refused(running, **EXACTLY, **OTHERS)
+    assert not refused(running, **EXACTLY, **STAGES)

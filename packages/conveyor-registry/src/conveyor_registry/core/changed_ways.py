@@ -40,10 +40,16 @@ def reason_against(
     is_same = not reuses_id and _ways(before, {}) == _ways(document, renames)
     if is_same or is_drained(state, record, before):
         return ""
+    rule = "with exactly-once, stages and edges can change only while no record is in flight"
+    if record.phase is PipelinePhase.STOPPED:
+        return (
+            f"{rule}, and the pipeline stopped without draining: resume it with all its services "
+            "running, let it catch up, and pause it again"
+        )
     return (
-        "with exactly-once, stages and edges can change only while no record is in flight: apply "
-        "the current stages with enabled: false, wait until the pipeline is Stopped, then apply "
-        "this change. A stage that only gets a new id needs no pause if it has renamedFrom"
+        f"{rule}: apply the current stages with enabled: false, wait until the pipeline is "
+        "Stopped, then apply this change. A stage that only gets a new id needs no pause if it has "
+        "renamedFrom"
     )
 
 

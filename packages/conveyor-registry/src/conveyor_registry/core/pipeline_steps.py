@@ -335,7 +335,7 @@ class PipelineSteps:
                 PipelinePhase.COMPLETED,
                 PipelinePhase.FAILED,
             ):
-                self._phase(PipelinePhase.STOPPED, why)
+                self._phase(PipelinePhase.STOPPED, why + self._interruption())
             return
         reading = any(row.owned for row in self._partitions)
         reading = reading or any(self._matcher.is_pushed(row.service_id) for row in rows)
@@ -349,9 +349,24 @@ class PipelineSteps:
                 return
             if late:
                 why += f"; {NOT_DRAINED} {seen.drain_max_ms / 1_000:g} s"
+        else:
+            why += self._interruption()
         self._revoke_all()
         if record.phase not in (PipelinePhase.COMPLETED, PipelinePhase.FAILED):
             self._phase(PipelinePhase.STOPPED, why)
+
+    def _interruption(self) -> str:
+        """Return the suffix of the reason if records may have been in flight when a service left.
+
+        Their replay must take the same routes, so a stop without a drain must not count as one.
+        """
+        pipeline, of = self.pipeline, self._record.pipeline_id
+        if pipeline is None or pipeline.delivery is not Delivery.EXACTLY_ONCE:
+            return ""
+        has_read = any(self._state.partitions_of(of, stage) for stage in self._sources(pipeline))
+        if has_read and self._errors(pipeline):
+            return f"; {NOT_DRAINED} a service became unavailable"
+        return ""
 
     def _revoke_all(self) -> None:
         """Revoke all of the pipeline's stage instances."""
