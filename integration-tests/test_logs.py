@@ -56,6 +56,7 @@ async def test_each_stage_has_its_own_lines_even_after_its_service_is_killed(tmp
             *(("price", f"order {n}, password ${{env:SHOP_PASSWORD}}\x1b[2J") for n in range(3)),
         }
         assert [one["text"] for one in lines].count("opening") == 1
+        assert "hunter2" not in str(lines)
         assert "default/other" not in str(lines)
         assert len(await lines_of(running, "shop", "--tail", "2")) == 2
 

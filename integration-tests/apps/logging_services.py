@@ -5,6 +5,7 @@ import logging
 from conveyor_sdk import Context, run, sink, source, transform
 
 log = logging.getLogger("shop")
+passwords = set()
 
 
 @source(bounded=True)
@@ -16,13 +17,14 @@ async def orders(resume: int | None):
 
 @transform
 def priced(number: int, ctx: Context) -> int:
+    passwords.add(ctx.config["password"])
     log.warning("order %d, password %s\x1b[2J", number, ctx.config.get("password"))
     return 12 // (number + ctx.attempt - 1)
 
 
 @sink
 async def stored(batch: list[int], ctx: Context) -> None:
-    ctx.log.info("stored for %s", ctx.pipeline)
+    ctx.log.info("stored for %s with %s", ctx.pipeline, passwords)
 
 
 run()

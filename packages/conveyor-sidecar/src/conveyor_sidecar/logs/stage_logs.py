@@ -19,12 +19,13 @@ from conveyor_grpc.wire.stage_logs_pb2_grpc import StageLogsServicer
 from conveyor_sdk.process.recent_lines import TEXT_LENGTH_MAX, RecentLines, line_of, log_line
 from conveyor_sdk.wire.logs_pb2 import LogLine, LogLines
 from conveyor_sidecar.routing.routing_table import Routes
-from conveyor_sidecar.routing.services.secrets import StageKey, without_secrets
+from conveyor_sidecar.routing.services.secrets import SecretConfig, StageKey
 
 SERVICE = "conveyor.control.v1.StageLogs"
 LOGGER = "conveyor_sidecar"
 STAGES_MAX = 4_096
 """Beyond this many stages, those that were assigned longest ago are forgotten."""
+FORMER_PROCESSES_MAX = 8
 REPEAT_S = 10.0
 """A stage's repeated failure is logged at most this often."""
 
@@ -33,7 +34,8 @@ REPEAT_S = 10.0
 class _Stage:
     config: Mapping[str, str] = field(default_factory=dict)
     """Kept after the stage stops, to redact lines that arrive later."""
-    endpoints: set[str] = field(default_factory=set)
+    endpoints: list[str] = field(default_factory=list)
+    """The processes that serve it, and then those that did most recently."""
     failure: str = ""
     failed_s: float = 0.0
 
@@ -46,6 +48,7 @@ class StageLogs(logging.Handler, StageLogsServicer):
         self._sidecar_id = sidecar_id
         self._lines = RecentLines()
         self._stages: dict[StageKey, _Stage] = {}
+        self._secret_configs: dict[str, list[SecretConfig]] = {}
 
     @contextmanager
     def collecting(self) -> Iterator[None]:
@@ -67,9 +70,15 @@ class StageLogs(logging.Handler, StageLogsServicer):
         for key, served_by in endpoints.items():
             stage = self._stages[key] = self._stages.pop(key, None) or _Stage()
             stage.config = routes.table.pipelines[key[0]].stages[key[1]].config
-            stage.endpoints = served_by
+            former = [one for one in stage.endpoints if one not in served_by]
+            stage.endpoints = [*served_by, *former[:FORMER_PROCESSES_MAX]]
         for key in list(self._stages)[:-STAGES_MAX]:
             del self._stages[key]
+        self._secret_configs = {}
+        for stage in self._stages.values():
+            if isinstance(stage.config, SecretConfig):
+                for endpoint in stage.endpoints:
+                    self._secret_configs.setdefault(endpoint, []).append(stage.config)
 
     def add_service_line(self, endpoint: str, line: LogLine) -> None:
         """Retain a line of the process at `endpoint`, without the secrets that it was sent."""
@@ -77,8 +86,8 @@ class StageLogs(logging.Handler, StageLogsServicer):
         if line.pipeline and (line.sidecar != self._sidecar_id or key not in self._stages):
             return  # Another worker made the call, and follows the same process.
         text = line.text[:TEXT_LENGTH_MAX]
-        for stage in [self._stages[key]] if line.pipeline else self._stages.values():
-            text = without_secrets(text, stage.config)
+        for config in self._secret_configs.get(endpoint, ()):  # Its stages may share connections.
+            text = config.hide(text)
         line.text = text
         if not (0 < line.at.seconds <= time.time() and 0 <= line.at.nanos < 10**9):
             line.at.GetCurrentTime()

@@ -145,3 +145,12 @@ def test_a_urls_password_and_one_line_of_a_key_are_redacted_on_their_own():
     url, key = config.references
     config.fill({url: "postgres://app:hunter2@db/shop", key: "first-line\nsecond-line"})
     assert config.hide("hunter2 and second-line") == "${env:URL} and ${env:KEY}"
+
+
+def test_a_rotated_secret_is_still_redacted_after_a_pause(monkeypatch):
+    secrets = Secrets(None, lambda _: None)
+    monkeypatch.setenv("PASSWORD", "old-password")
+    watched(secrets, password=str(PASSWORD))
+    secrets.watch(Table(2), "me")
+    monkeypatch.setenv("PASSWORD", "new-password")
+    assert watched(secrets, 3, password=str(PASSWORD)).hide("old-password") == str(PASSWORD)

@@ -33,6 +33,8 @@ CUT_LENGTH_MIN = 1_024
 """Service messages shorter than this were not truncated."""
 FORMER_MAX = 64
 """How many of a stage's previous values are redacted in addition to its current ones."""
+STOPPED_MAX = 1_024
+"""How many stopped stages keep those values, so that a pause does not end their redaction."""
 
 
 class SecretMissing(Exception):  # noqa: N818
@@ -163,21 +165,22 @@ class Secrets:
         self._folder = folder
         self._changed = changed
         self._configs: dict[StageKey, SecretConfig] = {}
+        self._stopped: dict[StageKey, SecretConfig] = {}
         self._known: dict[Reference, str | None] = {}
         self._reasons: dict[Reference, str] = {}
 
     def watch(self, table: Table, sidecar_id: str) -> None:
         """Adopt the stages of a new table, reading only secrets that are not yet known."""
-        earlier, self._configs = (
-            self._configs,
-            {
-                (pipeline.name, stage.name): stage.config
-                for pipeline in table.pipelines.values()
-                for stage in pipeline.stages.values()
-                if isinstance(stage.config, SecretConfig)
-                and any(one.sidecar_id == sidecar_id for one in pipeline.instances_of(stage.name))
-            },
-        )
+        earlier = self._stopped | self._configs
+        self._configs = {
+            (pipeline.name, stage.name): stage.config
+            for pipeline in table.pipelines.values()
+            for stage in pipeline.stages.values()
+            if isinstance(stage.config, SecretConfig)
+            and any(one.sidecar_id == sidecar_id for one in pipeline.instances_of(stage.name))
+        }
+        stopped = [item for item in earlier.items() if item[0] not in self._configs]
+        self._stopped = dict(stopped[-STOPPED_MAX:])
         wanted = self._wanted()
         self._known = {one: self._known[one] for one in wanted if one in self._known}
         self._reasons = {one: self._reasons[one] for one in self._known}
