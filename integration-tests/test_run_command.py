@@ -141,6 +141,27 @@ def test_an_inbox_may_be_empty_or_have_only_new_files(project: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("change", ["input", "manifest"])
+def test_a_replay_writes_each_record_once_from_empty_state(project: Path, change: str) -> None:
+    """Replaced input leaves no partition to rewind, and a new manifest restarts the pipeline."""
+    if change == "input":  # The status of such a pipeline names no databases.
+        (project / "pipelines/words.yaml").write_text(HEAD + SPEC.replace("exactly", "at-least"))
+    run(project, 0)
+    append(project / "inbox/tuesday", "c ")
+    if change == "input":
+        (project / "inbox/monday").unlink()
+    else:
+        append(project / ".env", "SUFFIX=!\n")
+    with contextlib.closing(sqlite3.connect(project / "out.sqlite")) as database:
+        with database:
+            database.execute("DELETE FROM words")
+        run(project, 0, "--replay")
+        numbers = sorted(number for (number,) in database.execute("SELECT number FROM words"))
+    assert numbers == ([1] if change == "input" else [1, 2, 3])
+    assert words(project) == ("c" if change == "input" else "a! b! c!")
+
+
+@pytest.mark.long
 def test_state_is_moved_or_missed_but_never_silently_empty(project: Path) -> None:
     """The project and its state directory both move."""
     run(project, 0)
@@ -233,3 +254,6 @@ spec:
         assert sorted(one["n"] for one in run(tmp_path, 0)[1]) == [number, number + 1]
     assert run(tmp_path, 0)[1] == []
     assert sorted(one["n"] for one in run(tmp_path, 0, "--replay")[1]) == [1, 2, 3, 4]
+    append(tmp_path / "inbox/5.jsonl", '{"n": 5}\n')
+    append(tmp_path / "pipeline.yaml", "  deadLetters: {keep: 1d}\n")
+    assert sorted(one["n"] for one in run(tmp_path, 0, "--replay")[1]) == [1, 2, 3, 4, 5]

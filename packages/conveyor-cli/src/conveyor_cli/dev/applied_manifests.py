@@ -28,6 +28,8 @@ from conveyor_grpc.wire.admin_pb2 import APPLY_OUTCOME_REFUSED, APPLY_OUTCOME_UN
 from conveyor_operations.pipelines.pausing import enable
 from conveyor_operations.pipelines.rejections import unconfirmed
 from conveyor_registry.core.data_effects import EffectKind
+from conveyor_registry.model import AnyDocument, Pipeline, document_of
+from conveyor_registry.model.short_pause import switched
 
 NAME = "manifests"
 
@@ -39,9 +41,13 @@ class AppliedManifests:
         admin: The client for the router.
         screen: Receives all output.
         record: A file that stores the pipelines' names between runs.
+
+    Attributes:
+        paused: The IDs of the pipelines to apply in a paused state.
     """
 
     def __init__(self, admin: RouterAdminClient, screen: Screen, record: Path) -> None:
+        self.paused: set[str] = set()
         self._admin = admin
         self._screen = screen
         self._record = record
@@ -115,7 +121,7 @@ class AppliedManifests:
         """
         if not len(manifests):
             return True
-        sent = [one.canonical() for one in manifests.documents]
+        sent = [self._as_applied(one).canonical() for one in manifests.documents]
         problems, outcomes, is_held = await self._renamed_pipelines(sent, file), [], False
         if not problems:
             response = await self._admin.apply(sent)
@@ -141,6 +147,11 @@ class AppliedManifests:
         if not is_held and self._retries and not self._is_early:
             self._screen.say(NAME, f"{Path(file).name} is retried until it is accepted", "yellow")
         return is_held
+
+    def _as_applied(self, document: AnyDocument) -> AnyDocument:
+        if isinstance(document, Pipeline) and document.id in self.paused:
+            return document_of(switched(document.plain(), enabled=False))
+        return document
 
     async def _renamed_pipelines(self, sent: Sequence[bytes], file: str) -> list[str]:
         """Return a message for each new pipeline that duplicates one removed from the manifests."""

@@ -26,6 +26,8 @@ class Reopening:
 
     Attributes:
         seeks: The partitions to reopen, by source stage.
+        resets: The transforms whose state must be emptied, if the seeks may not reach them all.
+        is_paused: Whether the pipeline was kept paused for this plan.
         has_new: Whether a source offers a partition that was never read.
         warnings: What the operator should know about the result.
         waits_for: Why the pipeline cannot be reopened yet, if so.
@@ -33,6 +35,8 @@ class Reopening:
     """
 
     seeks: dict[str, list[Position]] = field(default_factory=dict)
+    resets: list[str] = field(default_factory=list)
+    is_paused: bool = False
     has_new: bool = False
     warnings: list[str] = field(default_factory=list)
     waits_for: str = ""
@@ -61,6 +65,14 @@ def finished_partitions(status: PipelineStatusResponse) -> set[Finished]:
     return {(one.stage, one.partition, one.term) for one in status.positions if one.finished}
 
 
+def has_completed(status: PipelineStatusResponse) -> bool:
+    """Return whether a pipeline has completed, or was paused with no unfinished position."""
+    summary = status.summary
+    is_paused = not (summary.enabled or summary.paused_for)
+    is_read = all(one.finished for one in status.positions)
+    return summary.phase == "Completed" or (is_paused and is_read)
+
+
 def plan_reopening(
     status: PipelineStatusResponse,
     services: Mapping[str, ServiceDescription],
@@ -69,11 +81,11 @@ def plan_reopening(
     replay: bool,
 ) -> Reopening:
     """Plan to reopen the partitions that finished `earlier`, or with `replay` to reread all."""
-    plan = Reopening()
+    plan = Reopening(is_paused=not status.summary.enabled)
     for stage in status.stages:
         service = services.get(stage.stage)
         if service is None:
-            if stage.kind == "Source" or stage.database:
+            if stage.kind == "Source" or stage.database or (replay and stage.connector_service):
                 plan.waits_for = f"stage {stage.stage!r} has no service {stage.service_name!r}"
         elif problem := service.problem or service.database_problem:
             plan.waits_for = f"stage {stage.stage!r}: {problem}"
@@ -93,6 +105,9 @@ def plan_reopening(
                 f"stage {stage.stage!r} closed its windows when the previous run ended; new "
                 "records for those windows produce separate, partial results"
             )
+    if replay and any(o.kind == "Source" and o.stage not in plan.seeks for o in status.stages):
+        transforms = [one.stage for one in status.stages if one.kind == "Transform"]
+        plan.resets = [o for o in transforms if o in services and services[o].transactional]
     return plan
 
 
@@ -129,6 +144,8 @@ async def reopen(admin: RouterAdminClient, pipeline: str, plan: Reopening, *, re
     pauses = len(plan.seeks) > 1 or (plan.has_new and not plan.seeks)
     if pauses:
         await enable(admin, namespace, name, enabled=False)
+    if plan.resets:
+        await admin.reset_state(name, plan.resets, namespace=namespace)
     for stage, positions in plan.seeks.items():
         if replay:
             names = [one.partition for one in positions]
@@ -137,5 +154,5 @@ async def reopen(admin: RouterAdminClient, pipeline: str, plan: Reopening, *, re
             )
         else:
             await admin.seek(name, namespace=namespace, stage=stage, positions=positions)
-    if pauses:
+    if pauses or plan.is_paused:
         await enable(admin, namespace, name, enabled=True)

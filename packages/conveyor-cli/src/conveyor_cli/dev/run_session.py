@@ -18,6 +18,7 @@ from conveyor_cli.dev.progress import Progress
 from conveyor_cli.dev.project import near
 from conveyor_cli.dev.reopening import (
     finished_partitions,
+    has_completed,
     plan_reopening,
     reopen,
     services_by_stage,
@@ -150,6 +151,8 @@ class RunSession(LocalSession):
         await self._wait_for_router()
         if stored := await self._statuses():
             self._earlier = {one.pipeline: one for one in stored if finished_partitions(one)}
+            if self._options.replay:
+                self._manifests.paused = await self._restarted_by_apply()
             # Otherwise the stored versions would process records until the manifests are applied.
             await self._manifests.apply_early(project.manifests)
             await self._pause_outdated()
@@ -163,6 +166,12 @@ class RunSession(LocalSession):
             return self._end(ExitCode.REFUSED, text)
         return None
 
+    async def _restarted_by_apply(self) -> set[str]:
+        """Return the completed pipelines that would read new input before they are rewound."""
+        stored = {one.digest for one in (await self._admin.list("Pipeline")).resources}
+        changed = {one.id for one in self._documents.pipelines if one.digest not in stored}
+        return changed & {name for name, one in self._earlier.items() if has_completed(one)}
+
     async def _pause_outdated(self) -> None:
         """Pause the pipelines whose new version is accepted only once their services run.
 
@@ -172,7 +181,8 @@ class RunSession(LocalSession):
         for stored in (await self._admin.list("Pipeline")).resources:
             old = Pipeline.parse(stored.document)
             new = wanted.get(old.id, old)
-            is_active = old.enabled and stored.pipeline.phase != "Completed"
+            is_enabled = old.enabled or stored.pipeline.paused_for  # A checkpoint's pause expires.
+            is_active = is_enabled and stored.pipeline.phase != "Completed"
             if is_active and new.canonical() != old.canonical() and keeps_ways(old, new):
                 await enable(self._admin, old.namespace, old.name, enabled=False)
 
@@ -221,7 +231,9 @@ class RunSession(LocalSession):
             for name, progress in self._progress.items():
                 if (status := statuses.get(name)) is None:
                     progress.fails("it was deleted", time.monotonic())
-                elif name in self._earlier and status.summary.phase == "Completed":
+                elif name in self._earlier and (
+                    status.summary.phase == "Completed" or name in self._manifests.paused
+                ):
                     await self._reopen(statuses.pop(name), services_by_stage(status, registered))
                 else:
                     services = services_by_stage(status, registered)
@@ -245,8 +257,10 @@ class RunSession(LocalSession):
     ) -> None:
         name, earlier = status.pipeline, self._earlier[status.pipeline]
         replay = self._options.replay
-        if replay and earlier.summary.phase != "Completed":
-            del self._earlier[name]  # This run has finished the pass that was interrupted.
+        if replay and not has_completed(earlier):
+            text = "finished the interrupted run; repeat --replay to read all input again"
+            self._screen.say("pipeline", f"{name}: {text}", "yellow")
+            del self._earlier[name]
             return
         plan = plan_reopening(status, services, finished_partitions(earlier), replay=replay)
         if plan.waits_for or plan.error:
