@@ -14,6 +14,7 @@ from conveyor_operations.pipelines.pausing import OtherPauseError, enable
 from conveyor_operations.pipelines.reference import PipelineRef
 from conveyor_operations.pipelines.single_documents import apply_one
 from conveyor_raft.router import PipelineRecord, RouterCommand, RouterState, level_of
+from conveyor_registry.core.stage_databases import HAS_COPY
 from conveyor_registry.core.stage_storage import manifest_for_sidecars
 from conveyor_registry.model import DocumentRefused, Pipeline
 from conveyor_router.duties.checkpoints.locations import CheckpointLocations
@@ -78,6 +79,18 @@ def test_a_changed_or_stalled_pipeline_is_not_paused() -> None:
     status.stages.add(stage="b").total.oldest_open_ms = 21_000
     with pytest.raises(UnavailableError, match="in flight at stage b"):
         ScheduledPause("", 1, 4).check(status, 20)
+
+
+def test_a_pipeline_that_would_not_restart_is_not_paused() -> None:
+    status = PipelineStatusResponse(summary={"enabled": True, "phase": "Running"})
+    pause, sink = ScheduledPause("", 0, 0), status.stages.add(stage="b", kind="Sink")
+    with pytest.raises(UnavailableError, match="would not restart"):
+        pause.check(status, 20)
+    sink.instances.add()
+    pause.check(status, 20)
+    status.summary.reason = f"stage 'b' leaves out instances without its database: c {HAS_COPY}"
+    with pytest.raises(UnavailableError, match="would not restart"):
+        pause.check(status, 20)
 
 
 @pytest.mark.asyncio

@@ -28,6 +28,7 @@ from conveyor_operations.pipelines.pausing import OtherPauseError, enable
 from conveyor_operations.pipelines.reference import PipelineRef
 from conveyor_operations.pipelines.single_documents import apply_one
 from conveyor_registry.core.pipeline_steps import NOT_DRAINED
+from conveyor_registry.core.stage_databases import HAS_COPY
 from conveyor_registry.model.short_pause import holder_of, label_text
 
 PAUSE_S = 60
@@ -67,7 +68,7 @@ class ScheduledPause(NamedTuple):
     version: int
 
     def check(self, status: admin_pb2.PipelineStatusResponse, drain_timeout_s: float) -> None:
-        """Raise `UnavailableError` if the pipeline has changed, or is unlikely to drain."""
+        """Raise `UnavailableError` if the pipeline has changed, or may not drain or restart."""
         summary = status.summary
         found = (summary.enabled, summary.phase, summary.incarnation, status.version)
         if found != (True, "Running", self.incarnation, self.version):
@@ -78,6 +79,12 @@ class ScheduledPause(NamedTuple):
                     f"records have been in flight at stage {stage.stage} for more than"
                     f" {drain_timeout_s:g} s, so the pipeline would not drain in time"
                 )
+        # A pipeline keeps running with these problems, but does not start with them.
+        is_vacant = any(one.kind != "Source" and not one.instances for one in status.stages)
+        if is_vacant or HAS_COPY in summary.reason:
+            raise UnavailableError(
+                f"the pipeline would not restart after a pause: {summary.reason}"
+            )
 
 
 class PipelinePause:

@@ -40,6 +40,8 @@ from conveyor_registry.model.service_kind import ServiceKind
 
 NOT_REACHED = "?"
 """What a service reports while it has not reached its database."""
+HAS_COPY = "has a copy of it"
+"""Marks the reason of a stage that cannot restart until one copy of its database remains."""
 _NAMED_MAX = 3
 """The maximum number of instances that a reason lists."""
 _SEEN = "seen."
@@ -130,7 +132,7 @@ class StageDatabase:
             return f"has the abandoned database {name_of(said)}"
         if name_of(said) != self.name:
             return f"has {name_of(said)}"
-        return "has a copy of it" if (self._copy or self._in_doubt) and one.usable else ""
+        return HAS_COPY if (self._copy or self._in_doubt) and one.usable else ""
 
 
 def _best_first(
