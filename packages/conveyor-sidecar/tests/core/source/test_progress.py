@@ -16,6 +16,7 @@ from conveyor_sidecar.core.events import (
     DeadLetterStored,
     Oversize,
     PositionsCommitted,
+    ServiceDown,
     ServiceUp,
     SourceBacklog,
     SourceBatchRead,
@@ -211,3 +212,11 @@ def test_latency_is_measured_until_each_batchs_own_acknowledgement():
     bench.do(Tick(), after_ms=470)
     bench.acknowledge(2)
     assert (latency.records, latency.sum_ms) == ({32: 1, 500: 2}, 1_030)
+
+
+def test_a_new_reader_has_time_to_connect_before_its_service_is_reported_as_down():
+    bench = Bench()
+    bench.do(ServiceDown("me/src", "not connected yet"))
+    assert not bench.engine.statistics().open[PIPELINE, "src"].deserted
+    bench.do(Tick(), after_ms=2_000)
+    assert bench.engine.statistics().open[PIPELINE, "src"].deserted

@@ -78,6 +78,9 @@ _REJECTED_AGAIN_MS = 60_000
 _SLOW_FAILURE_MAX_MS = 30_000
 """A retry that fails within this time is assumed never to have worked; see `_unread`."""
 
+_CONNECT_MS = 2_000
+"""A new reader, as after every checkpoint, has this long before it reports a missing service."""
+
 OPENED_MAX = 256
 """The maximum number of partitions opened in one turn; the rest follow in later turns."""
 
@@ -111,6 +114,7 @@ class Reader:
         self.service: ServiceUp | None = None
         self.partitions: dict[str, Partition] = {}
         self._context = context
+        self._assigned_ms = context.now_ms
         self._records_max = context.records_max(self.stage)
         self._letters = letters
         self._commits = commits
@@ -176,7 +180,8 @@ class Reader:
         if self._backlogs:
             found.source_backlog = sum(self._backlogs.values())
         found.refused = self._letters.refused(self.key)
-        found.deserted = int(self.service is None and bool(self.partitions))
+        is_new = self._context.now_ms < self._assigned_ms + _CONNECT_MS
+        found.deserted = int(self.service is None and bool(self.partitions) and not is_new)
         if self._reopen is not None:
             found.unread, found.problem = len(self.partitions), self._problem
         return found
