@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
@@ -24,6 +24,8 @@ from conveyor_grpc.interceptors import Context, WrappingInterceptor, abort
 
 if TYPE_CHECKING:  # Plaintext servers should not have to import `cryptography`.
     from conveyor_grpc.identity.credentials import Caller, Credentials
+
+_FIRST_WRITE_S = 1.0
 
 _caller: ContextVar[Principal | None] = ContextVar("conveyor caller", default=None)
 _PLAINTEXT = [b"insecure"]
@@ -143,11 +145,27 @@ class CallerInterceptor(WrappingInterceptor):
             # Write instead of yielding. A timeout must be raised here and not inside gRPC, which
             # would leave the caller without a status.
             async with self._admitted(method, request, context):
+                has_started = False
                 async for message in inner(request, context):
-                    await context.write(message)
+                    await (context.write(message) if has_started else _start(context, message))
+                    has_started = True
 
         streams = handler.response_streaming and not inspect.iscoroutinefunction(inner)
         make: Any = getattr(grpc, f"{name}_rpc_method_handler")
         return make(  # type: ignore[no-any-return]
             stream if streams else answer, handler.request_deserializer, handler.response_serializer
         )
+
+
+async def _start(context: Context, message: Any) -> None:
+    """Write a stream's first message, and let that write finish even if this is cancelled.
+
+    Otherwise gRPC tries to send the headers again with the status, and the caller gets no status.
+    """
+    writing = asyncio.ensure_future(context.write(message))
+    try:
+        await asyncio.shield(writing)
+    except asyncio.CancelledError:
+        with suppress(Exception):
+            await asyncio.wait_for(writing, _FIRST_WRITE_S)
+        raise
