@@ -64,6 +64,12 @@ def test_layouts(tmp_path: Path, files: dict[str, str], expected: str) -> None:
     assert used(tmp_path) == expected
 
 
+def test_a_project_is_found_below_an_unrelated_pyproject(tmp_path: Path) -> None:
+    write(tmp_path, {"pyproject.toml": ""})
+    write(tmp_path / "teams/shop", PACKAGE)
+    assert used(tmp_path / "teams/shop/pipelines") == "app pipelines/a.yaml"
+
+
 def test_other_directories_are_skipped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The result is the same from a subdirectory."""
     monkeypatch.setattr(project_files, "ENTRIES_MAX", 20)

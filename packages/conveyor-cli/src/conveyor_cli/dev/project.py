@@ -101,13 +101,19 @@ def _directory_of(path: Path) -> Path:
     outer = enclosing(own) or own.parent
     if outer == own or has_both_kinds(own):
         return own
-    with contextlib.suppress(ProjectError):
-        project = _project_in(outer)
-        used = (*project.manifests, *(file for one in project.programs for file in modules_of(one)))
-        is_evident = (outer / STATE_DIRECTORY).exists() or (project.programs and project.manifests)
-        if is_evident and any(file.is_relative_to(path) for file in used):
-            return outer
-    return own
+    # In a monorepo, the nearest `pyproject.toml` may belong to something else.
+    return next((one for one in dict.fromkeys((outer, own.parent)) if _uses(one, path)), own)
+
+
+def _uses(directory: Path, path: Path) -> bool:
+    """Return whether a directory is evidently a project, and has a file at or below `path`."""
+    try:
+        project = _project_in(directory)
+    except ProjectError:
+        return False
+    used = (*project.manifests, *(file for one in project.programs for file in modules_of(one)))
+    is_evident = (directory / STATE_DIRECTORY).exists() or (project.programs and project.manifests)
+    return bool(is_evident) and any(file.is_relative_to(path) for file in used)
 
 
 def _project_in(directory: Path) -> Project:
