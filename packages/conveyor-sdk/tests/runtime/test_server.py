@@ -77,6 +77,7 @@ async def test_describe_and_reflection_say_the_same_and_no_more():
             "conveyor.service.v1.Transform",
             "conveyor.service.v1.Sink",
             "conveyor.service.v1.ServiceInfo",
+            "conveyor.service.v1.ServiceLogs",
             "grpc.health.v1.Health",
             "grpc.reflection.v1alpha.ServerReflection",
         }

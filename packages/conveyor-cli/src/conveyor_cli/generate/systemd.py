@@ -154,5 +154,5 @@ def _quoted(word: str) -> str:
     """Quote a word for a unit file, in which a percent sign starts a specifier."""
     if re.fullmatch(r"[\w/=:,.-]+", word):
         return word
-    escapes = {"\\": "\\\\", '"': '\\"', "\n": "\\n", "%": "%%"}
-    return f'"{word.translate(str.maketrans(escapes))}"'
+    escapes = str.maketrans({"\\": "\\\\", '"': '\\"', "\n": "\\n", "%": "%%"})
+    return f'"{word.translate(escapes)}"'

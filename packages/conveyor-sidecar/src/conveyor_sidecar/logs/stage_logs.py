@@ -68,7 +68,7 @@ class StageLogs(logging.Handler, StageLogsServicer):
                     served_by = endpoints.setdefault((pipeline.name, one.stage), set())
                     served_by.add(routes.services[one.service_id].endpoint)
         for key, served_by in endpoints.items():
-            stage = self._stages[key] = self._stages.pop(key, None) or _Stage()
+            stage = self._stages[key] = self._stages.pop(key, _Stage())
             stage.config = routes.table.pipelines[key[0]].stages[key[1]].config
             former = [one for one in stage.endpoints if one not in served_by]
             stage.endpoints = [*served_by, *former[:FORMER_PROCESSES_MAX]]
