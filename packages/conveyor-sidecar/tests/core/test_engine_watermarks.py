@@ -12,10 +12,11 @@ from conveyor_sidecar.core.events import (
     LinkDown,
     LinkUp,
     SourceFinished,
+    TableChanged,
     Tick,
 )
 from conveyor_sidecar.core.messages import Done, End, LaneMessage, LaneWatermark
-from conveyor_sidecar.core.table import SourcePartition, WatermarkPolicy
+from conveyor_sidecar.core.table import SourcePartition, Table, WatermarkPolicy
 from sidecar_harness.harness import Harness, outputs_of
 
 S = 1_000_000
@@ -108,6 +109,26 @@ def test_an_idle_source_lets_the_engine_rest() -> None:
     bench.link_up()
     assert rounds(bench, 12) == [UNKNOWN, Watermark(None, Flow.IDLE)]
     assert rounds(bench, 1) == []
+
+
+@pytest.mark.parametrize(
+    ("seek", "resume", "time_us"),
+    [(0, b"1", 9 * S), (6, b"1", None), (0, b"0", None)],
+    ids=["pause", "seek", "uncommitted"],
+)
+def test_the_watermark_survives_only_a_pause(seek: int, resume: bytes, time_us: int | None) -> None:
+    """Every checkpoint pauses the pipeline, and the next record may be a day away."""
+    bench = reading(k="me")
+    bench.read("a", position=b"1", event_time_us=10 * S)
+    bench.do(CallFinished(bench.one(CallService).call_id))
+    rounds(bench, 3)
+    bench.do(TableChanged(Table(2)))
+    rounds(bench, 20)
+    mine = (SourcePartition("src", 0, "0", 7, seek, resume, from_start=False, next_ordinal=1),)
+    bench.table("src>k", {"src": "me", "k": "me"}, revision=3, partitions=mine, watermark=POLICY)
+    bench.open_source()
+    rounds(bench, 60)
+    assert bench.engine.statistics().watermarks["p", "k"].watermark == Watermark(time_us, Flow.IDLE)
 
 
 def test_a_lane_that_is_resumed_is_told_again() -> None:

@@ -12,6 +12,7 @@ lanes are handled within the turn.
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable, Mapping
+from dataclasses import replace
 from itertools import count
 from typing import Any, TypeVar
 
@@ -34,7 +35,7 @@ from conveyor_sidecar.core.options import EngineOptions, RandomSource
 from conveyor_sidecar.core.source.partition import ResumePoint
 from conveyor_sidecar.core.stage.service_process import Process
 from conveyor_sidecar.core.stage.suspects import Suspects
-from conveyor_sidecar.core.table import InstanceKey, PartitionKey, Stage
+from conveyor_sidecar.core.table import NO_CUTS, InstanceKey, PartitionKey, Stage
 from conveyor_sidecar.core.timers import Timers
 
 K = TypeVar("K")
@@ -44,6 +45,10 @@ LOCAL = "local"
 
 BUNDLE_BYTES = 1024 * 1024
 """A bundle with this many body bytes is sent before the end of the turn."""
+
+_NO_TERM = -1
+_FORMER_PARTITIONS_MAX = 4_096
+"""How many partitions keep their watermarks here while they are paused or assigned elsewhere."""
 
 _LINGER_TIMES = 8
 """The factor by which the linger time grows when the process is CPU-bound."""
@@ -162,10 +167,14 @@ class EngineContext:
         _forget(self.edges, lambda place: place[0] in present)
 
     def forget_partitions(self, owned: Mapping[PartitionKey, int]) -> None:
-        """Drop the resume points of partitions that are no longer owned under that term."""
-        self.left_off = {
-            key: left for key, left in self.left_off.items() if owned.get(key) == left.term
-        }
+        """Keep only the watermarks of partitions that are no longer owned under that term."""
+        for key, left in list(self.left_off.items()):
+            if left.term not in (owned.get(key), _NO_TERM):
+                del self.left_off[key]  # Moves it to the end, so that the oldest are dropped.
+                self.left_off[key] = replace(left, term=_NO_TERM, cut_plan=NO_CUTS)
+        former = [key for key, left in self.left_off.items() if left.term == _NO_TERM]
+        for key in former[:-_FORMER_PARTITIONS_MAX]:
+            del self.left_off[key]
 
     def forget_processes(self, present: Container[str]) -> None:
         """Drop the oldest absent processes, keeping `FORMER_MAX`."""

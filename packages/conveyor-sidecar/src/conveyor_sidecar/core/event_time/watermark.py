@@ -82,6 +82,12 @@ class PartitionClock:
         self.quiet_since_ms: int | None = None
         self.read_us: int | None = None
 
+    def resumed(self) -> PartitionClock:
+        """Return a copy for use after a pause, which does not count as silence."""
+        clock = PartitionClock()
+        clock._latest_us, clock.read_us = self._latest_us, self.read_us
+        return clock
+
     def ended(self, event_time_us: int | None) -> None:
         """Note that all records up to one with this event time are acknowledged."""
         self.quiet_since_ms = None

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from enum import Enum
 
 from conveyor_sdk.carrier.lineage import Origin
@@ -94,6 +94,8 @@ class ResumePoint:
     Attributes:
         replays_from: The first ordinal whose record the source resends under a new ordinal.
         cut_plan: The cuts that the source must repeat. They may not be committed.
+        clock: The watermark at the low mark.
+        replay_term: The term of the last seek.
     """
 
     term: int
@@ -102,6 +104,18 @@ class ResumePoint:
     low_position: bytes
     replays_from: int = 0
     cut_plan: CutPlan = NO_CUTS
+    clock: PartitionClock = field(default_factory=PartitionClock, compare=False)
+    replay_term: int = 0
+
+    def clock_for(self, assigned: SourcePartition) -> PartitionClock:
+        """Return the watermark if reading continues exactly here, under any term.
+
+        Each checkpoint pauses the pipeline and starts a new term. Without its watermark, a quiet
+        source would leave complete windows open.
+        """
+        here = self.replay_term, self.low_ordinal, self.low_position
+        there = assigned.replay_term, assigned.next_ordinal, assigned.resume
+        return self.clock.resumed() if self.low_position and here == there else PartitionClock()
 
     def resume(self, assigned: SourcePartition, stable_offsets: bool) -> SourcePartition:
         """Return the assignment, adjusted to resume here if it has the same term."""
@@ -213,7 +227,8 @@ class Partition:
         self.held = 0
         self.held_bytes = 0
         self.dropped = False
-        self.clock = PartitionClock()
+        self.clock = left_off.clock_for(assigned) if left_off else PartitionClock()
+        self._replay_term = assigned.replay_term
         self.failures = 0
         self.problem = ""
         self.opened_ms = 0
@@ -404,7 +419,10 @@ class Partition:
             replays_from = self.low_ordinal
         low, end = self.low_ordinal, self.next_ordinal
         plan = NO_CUTS if self.cuts is None else self.cuts.inheritance(low, end)
-        return ResumePoint(self.term, end, low, self.low_position, replays_from, plan)
+        clock = self.clock.resumed()
+        return ResumePoint(
+            self.term, end, low, self.low_position, replays_from, plan, clock, self._replay_term
+        )
 
     def drop(self) -> int:
         """Abandon the partition to another owner, and return how many records it held."""
