@@ -25,6 +25,11 @@ from conveyor_registry.model import DEFAULT_NAMESPACE
 
 _FILE_BYTES_MAX = 64 * 1024 * 1024
 """Above the record size limit, because a table is larger as JSON."""
+_NO_EVENT_TIME = (
+    "warning: this record failed at its source and has no event time, so a window would count it "
+    "at the time of the redrive. If the pipeline uses event times or keys, edit it again with "
+    "--event-time and --key."
+)
 
 
 @click.command(
@@ -93,6 +98,8 @@ def edit(
     else:
         after = save(None)
     changed = after.record != before.record
+    if lacks_event_time(after):
+        click.echo(_NO_EVENT_TIME, err=True)
     if context.output != "table":
         result = {"kind": "DeadLetter", "changed": changed, **data.letter(letter, after)}
         print_data(result, context.output)
@@ -103,6 +110,13 @@ def edit(
         click.echo(shown(f"dead letter {letter} {done}; send it with `{command}`"))
     else:
         click.echo(shown(f"dead letter {letter} unchanged"))
+
+
+def lacks_event_time(letter: Letter) -> bool:
+    """Return whether an edited record failed before its source could give it an event time."""
+    if letter.stage != letter.source_stage or not letter.HasField("edit"):
+        return False
+    return not editable_record(letter).HasField("event_time")
 
 
 def _header(text: str) -> tuple[str, str]:
