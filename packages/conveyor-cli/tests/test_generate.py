@@ -75,6 +75,15 @@ def test_new_code_changes_only_the_tag_of_the_project() -> None:
     assert "3 written, 0 removed" in output
 
 
+def test_a_resource_of_a_package_is_named_among_many_data_files() -> None:
+    Path("billing").mkdir()
+    Path("services.py").rename("billing/__init__.py")
+    for name in ("billing/rates.json", *(f"{day}.csv" for day in range(9))):
+        Path(name).touch()
+    assert "only reads: billing/rates.json\n" in generate("systemd").output
+    assert "rates.json" not in generate("systemd", "--include=billing").output
+
+
 def test_a_unit_quotes_special_characters() -> None:
     Path("services.py").rename("50% $off.py")
     generate("systemd")

@@ -164,9 +164,23 @@ def _code(project: Project, include: Sequence[str]) -> tuple[dict[str, bytes], l
     for pattern in include:
         if not any(matches(name, [pattern]) for name in code):
             raise CommandFailed(f"--include {pattern} matches no file that may be in a release")
-    listed = ", ".join(data[:6]) + (f" and {len(data) - 6} more" if data[6:] else "")
-    note = f"data files move with `conveyor migrate`, not with a release (see --include): {listed}"
-    return code, [note] if data else []
+    return code, list(_data_notes(project, data))
+
+
+def _data_notes(project: Project, data: list[str]) -> Iterator[str]:
+    """List the files that no release has. Those in a package are probably meant to be in one."""
+    programs = set(project.programs)
+    packaged = {name for name in data if programs & set((project.directory / name).parents)}
+    for note, names in {
+        "data files move with `conveyor migrate`, not with a release (see --include)": [
+            name for name in data if name not in packaged
+        ],
+        "an upgrade will not update these files of your package; give --include for those that "
+        "the code only reads": sorted(packaged),
+    }.items():
+        if names:
+            more = f" and {len(names) - 6} more" if names[6:] else ""
+            yield f"{note}: {', '.join(names[:6])}{more}"
 
 
 def _variables(project: Project) -> Iterator[str]:
