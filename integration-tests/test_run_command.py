@@ -5,10 +5,12 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import shutil
 import signal
 import sqlite3
 import subprocess
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -125,6 +127,16 @@ def test_the_second_run_reads_only_what_is_new(project: Path) -> None:
     append(project / "inbox/tuesday", "e bad ")
     assert "1 in default/words, such as 'a bad word'" in run(project, 7)[0]
     assert words(project) == "a b c d e"
+
+
+@pytest.mark.long
+def test_projects_that_start_together_keep_their_own_routers(project: Path) -> None:
+    copies = [shutil.copytree(project, project.with_name(name)) for name in "xyz"]
+    for copy in copies:
+        append(copy / "inbox/monday", copy.name)
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(lambda copy: run(copy, 0), copies))
+    assert [words(copy) for copy in copies] == ["a b x", "a b y", "a b z"]
 
 
 @pytest.mark.long

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import signal
+import socket
 from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
@@ -37,9 +40,25 @@ def required_project(path: Path) -> Project:
 def launch(create: Callable[[Ports], S]) -> S:
     """Run a session on the default ports if possible, and return it when it has stopped."""
     try:
-        return _run(create(usual_or_free_port))
+        with ExitStack() as reservations:
+            return _run(create(partial(reserved_port, reservations)))
     except PortTakenError:
         return _run(create(lambda _: free_ports(1)[0]))
+
+
+def reserved_port(reservations: ExitStack, usual: int) -> int:
+    """Return `usual` unless it is in use or another project has chosen it, or else a free port.
+
+    A TCP port looks free while its process starts or restarts. Two jobs that cron starts together
+    would both choose it, and one would apply its manifests to the other's router. The UDP port of
+    the same number serves as a lock that all users share and that ends with this process.
+    """
+    lock = reservations.enter_context(socket.socket(type=socket.SOCK_DGRAM))
+    try:
+        lock.bind(("127.0.0.1", usual))
+    except OSError:
+        return free_ports(1)[0]
+    return usual_or_free_port(usual)
 
 
 def _run(session: S) -> S:
