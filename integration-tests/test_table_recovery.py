@@ -178,7 +178,7 @@ async def test_a_cluster_of_mixed_releases_counts_each_row_once(tmp_path: Path) 
             replacement = path("conveyor-router" if is_router else "conveyor-sidecar")
             process.command = [replacement, *process.command[1:]]
             process.start()
-            if path is not program:
-                await pipeline.command("resume", "windowed")
+            if path is not program:  # This is rejected until the source has registered again.
+                await running.tells("resumed", "resume", "windowed")
             await pipeline.read_to(end)
         await pipeline.assert_completes_exactly()
