@@ -182,10 +182,14 @@ class Endless:
         self.closed = asyncio.Event()
 
     async def open_scan(self, request: ScanRequest) -> OpenScan:
-        return OpenScan(self.batch.schema, self.batches())
+        batches = self.batches()
+        # Closing a generator that has not started would skip its `finally` clause.
+        await anext(batches)
+        return OpenScan(self.batch.schema, batches)
 
     async def batches(self) -> AsyncIterator[pa.RecordBatch]:
         try:
+            yield self.batch.slice(0, 0)
             while self.given != self.stops_after:
                 self.given += 1
                 yield self.batch
