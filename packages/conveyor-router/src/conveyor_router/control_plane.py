@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -26,6 +26,7 @@ from conveyor_raft.errors import NotLeader
 from conveyor_raft.node import RaftNode
 from conveyor_raft.router import (
     Outcome,
+    PipelineRecord,
     PositionCommit,
     Refusal,
     RouterCommand,
@@ -40,6 +41,7 @@ from conveyor_router.operators.checkpoint_reports import CheckpointReports
 from conveyor_router.sidecars.counters import CountersBook
 from conveyor_router.sidecars.ledger_history import AuditBook
 from conveyor_router.state_feed import StateFeed
+from conveyor_sdk.carrier.policy_report import PolicyReport
 
 ORIGINS_MAX = 1_024
 TOLD_TABLES_MAX = 10_000
@@ -47,6 +49,8 @@ IMBALANCE_SHOWN_MS = 3_600_000
 """How long a pipeline's status reports an audit mismatch on an edge."""
 
 RouterNode = RaftNode[RouterCommand, Outcome, RouterState]
+PolicyReporter = Callable[[RouterState, PipelineRecord], Iterable[tuple[str, PolicyReport]]]
+"""Returns the leader's reports on one policy of a pipeline, each with the ID of its stage."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +110,7 @@ class ControlPlane:
         self.history = HistoryStore()
         self.recorder = Recorder(self.history, options.sidecar_lease_ms)
         self.checkpoints = CheckpointReports()
+        self.policy_reporters: dict[str, PolicyReporter] = {}
         self.told_tables: dict[str, tuple[int, int]] = {}
         self.reported_settings: Mapping[str, str] = {}
         """The current values of the settings that should match on all routers."""
