@@ -5,6 +5,7 @@ The protocol between sidecars and routers."""
 
 from collections import abc as _abc
 from conveyor_grpc.wire import errors_pb2 as _errors_pb2
+from conveyor_grpc.wire import policy_report_pb2 as _policy_report_pb2
 from conveyor_grpc.wire import registry_pb2 as _registry_pb2
 from conveyor_grpc.wire import table_pb2 as _table_pb2
 from conveyor_sdk.wire import frame_pb2 as _frame_pb2
@@ -875,6 +876,7 @@ class StageCounters(_message.Message):
     BACKLOG_FIELD_NUMBER: _builtins.int
     CALLS_FAILED_FIELD_NUMBER: _builtins.int
     LATENCY_FIELD_NUMBER: _builtins.int
+    POLICIES_FIELD_NUMBER: _builtins.int
     pipeline: _builtins.str
     stage: _builtins.str
     records_in: _builtins.int
@@ -940,6 +942,10 @@ class StageCounters(_message.Message):
     def watermark(self) -> Global___StageWatermark:
         """The current watermark. Unset if not reported."""
 
+    @_builtins.property
+    def policies(self) -> _containers.RepeatedCompositeFieldContainer[_policy_report_pb2.PolicyReport]:
+        """Gauge: the state of its routing policies."""
+
     def __init__(
         self,
         *,
@@ -974,10 +980,11 @@ class StageCounters(_message.Message):
         backlog: _builtins.int | None = ...,
         calls_failed: _builtins.int = ...,
         latency: _builtins.bytes = ...,
+        policies: _abc.Iterable[_policy_report_pb2.PolicyReport] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_backlog", b"_backlog", "backlog", b"backlog", "watermark", b"watermark"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backlog", b"_backlog", "backlog", b"backlog", "bytes_in", b"bytes_in", "bytes_out", b"bytes_out", "calls", b"calls", "calls_failed", b"calls_failed", "calls_open", b"calls_open", "credit_wait_ms", b"credit_wait_ms", "cut_wait_ms", b"cut_wait_ms", "dead_lettered", b"dead_lettered", "deserted", b"deserted", "dropped", b"dropped", "duplicates", b"duplicates", "filtered", b"filtered", "last_error", b"last_error", "latency", b"latency", "letters_refused", b"letters_refused", "oldest_call_ms", b"oldest_call_ms", "oldest_open_ms", b"oldest_open_ms", "open_bytes", b"open_bytes", "open_records", b"open_records", "pipeline", b"pipeline", "put_off", b"put_off", "records_in", b"records_in", "records_out", b"records_out", "released", b"released", "retried", b"retried", "stage", b"stage", "stalled_ms", b"stalled_ms", "uncommitted", b"uncommitted", "unread", b"unread", "watermark", b"watermark"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backlog", b"_backlog", "backlog", b"backlog", "bytes_in", b"bytes_in", "bytes_out", b"bytes_out", "calls", b"calls", "calls_failed", b"calls_failed", "calls_open", b"calls_open", "credit_wait_ms", b"credit_wait_ms", "cut_wait_ms", b"cut_wait_ms", "dead_lettered", b"dead_lettered", "deserted", b"deserted", "dropped", b"dropped", "duplicates", b"duplicates", "filtered", b"filtered", "last_error", b"last_error", "latency", b"latency", "letters_refused", b"letters_refused", "oldest_call_ms", b"oldest_call_ms", "oldest_open_ms", b"oldest_open_ms", "open_bytes", b"open_bytes", "open_records", b"open_records", "pipeline", b"pipeline", "policies", b"policies", "put_off", b"put_off", "records_in", b"records_in", "records_out", b"records_out", "released", b"released", "retried", b"retried", "stage", b"stage", "stalled_ms", b"stalled_ms", "uncommitted", b"uncommitted", "unread", b"unread", "watermark", b"watermark"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__backlog: _TypeAlias = _typing.Literal["backlog"]  # noqa: Y015
     _WhichOneofArgType__backlog: _TypeAlias = _typing.Literal["_backlog", b"_backlog"]  # noqa: Y015

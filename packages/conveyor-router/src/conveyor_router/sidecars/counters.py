@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 
 from google.protobuf.message import Message
 
+from conveyor_grpc.convert.policy_reports import policy_messages, policy_report
 from conveyor_grpc.wire.admin_pb2 import RecentCounts
 from conveyor_grpc.wire.sidecar_pb2 import (
     DeadLetterCount,
@@ -193,6 +194,7 @@ class CountersBook:
                 ended.ClearField("released")
                 ended.ClearField("watermark")
                 ended.ClearField("backlog")
+                ended.ClearField("policies")
         for key, counters in named.items():
             if key not in report.stages:
                 if self._held >= REPORTS_MAX:
@@ -306,6 +308,11 @@ class CountersBook:
                 total.backlog = min(total.backlog + counters.backlog, 2**63)
             if counters.HasField("watermark"):
                 said.append(counters.watermark)
+            total.policies.extend(counters.policies)
+        if total.policies:
+            merged = policy_messages(map(policy_report, total.policies))
+            total.ClearField("policies")
+            total.policies.extend(merged)
         if said:
             total.watermark.CopyFrom(_together(said))
         return total

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from conveyor_grpc.convert.latency import packed_latency
+from conveyor_grpc.convert.policy_reports import policy_messages
 from conveyor_grpc.wire import sidecar_pb2 as wire
 from conveyor_sidecar.cluster_client.registration import SidecarIdentity
 from conveyor_sidecar.core.account.statistics import EngineStatistics, StageCounters, StageWatermark
@@ -55,6 +56,7 @@ def heartbeat_request(
             held = statistics.open.get((pipeline, stage))
             if held is not None:
                 reported.unread = held.unread
+                reported.policies.extend(policy_messages(held.policies))
                 reported.last_error = held.problem[:256] or reported.last_error
                 reported.open_records, reported.open_bytes = held.records, held.bytes
                 reported.uncommitted = held.uncommitted

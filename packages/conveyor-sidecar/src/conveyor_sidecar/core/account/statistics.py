@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
+from conveyor_sdk.carrier.policy_report import PolicyReport
 from conveyor_sidecar.core.account.latency import LatencyHistogram
 from conveyor_sidecar.core.account.ledger import EdgeAccount
 from conveyor_sidecar.core.event_time.watermark import Watermark
@@ -101,6 +102,7 @@ class OpenRecords:
         problem: Why one of those partitions cannot be read.
         cut_since_ms: When the oldest table that waits for the commit of its cut was read.
         source_backlog: The records that a source has yet to read, or None if it reports none.
+        policies: The state of the routing policies of each instance.
     """
 
     records: int = 0
@@ -119,6 +121,7 @@ class OpenRecords:
     stalled_since_ms: int | None = None
     cut_since_ms: int | None = None
     source_backlog: int | None = None
+    policies: list[PolicyReport] = field(default_factory=list)
 
     def add(self, other: OpenRecords) -> None:
         """Add another instance's values to these."""
@@ -136,6 +139,7 @@ class OpenRecords:
         self.deserted += other.deserted
         self.released += other.released
         self.unread += other.unread
+        self.policies += other.policies
         self.problem = self.problem or other.problem
         if other.source_backlog is not None:
             self.source_backlog = (self.source_backlog or 0) + other.source_backlog
