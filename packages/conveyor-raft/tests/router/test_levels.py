@@ -10,7 +10,12 @@ import pytest
 from conveyor_raft.router import RouterCommand, RouterState, SnapshotRefused, level_of, levels
 from conveyor_raft.router.commands import VARIANTS
 from conveyor_raft.router.keys import Table
-from conveyor_raft.router.records import ManifestRecord, SidecarRecord, WaitingPart
+from conveyor_raft.router.records import (
+    GroupMemberRecord,
+    ManifestRecord,
+    SidecarRecord,
+    WaitingPart,
+)
 from conveyor_raft.router.state import _ROWS
 
 C = RouterCommand
@@ -118,6 +123,7 @@ def test_later_names_are_names_that_exist():
     fields = {
         f"{table.value}.{name}" for table, row in _ROWS.items() for name in row.__dataclass_fields__
     }
+    fields |= {f"groups.members.{name}" for name in GroupMemberRecord.__dataclass_fields__}
     assert {name.partition("=")[0] for name in levels.RECORD_FIELDS} <= fields
 
 

@@ -118,6 +118,8 @@ RULES: Mapping[type[RouterCommand], Rule] = {
     c.LeaveGroup: groups.leave_group,
     c.AssignPartitions: groups.assign_partitions,
     c.CommitGroupOffset: groups.commit_group_offset,
+    c.CommitGroupOffsets: groups.commit_group_offsets,
+    c.ResetGroupOffsets: groups.reset_group_offsets,
     c.CommitSourceOffset: progress.commit_source_offset,
     c.AdvanceWatermark: progress.advance_watermark,
     c.SaveServiceCheckpoint: progress.save_service_checkpoint,

@@ -38,6 +38,7 @@ from conveyor_raft.router.parts import (
     Endpoint,
     Expiry,
     Fingerprint,
+    GroupKey,
     HostOffer,
     Id,
     Labels,
@@ -114,6 +115,8 @@ class RouterCommand(Part):
         LeaveGroup: ClassVar[type[LeaveGroup]]
         AssignPartitions: ClassVar[type[AssignPartitions]]
         CommitGroupOffset: ClassVar[type[CommitGroupOffset]]
+        CommitGroupOffsets: ClassVar[type[CommitGroupOffsets]]
+        ResetGroupOffsets: ClassVar[type[ResetGroupOffsets]]
         CommitSourceOffset: ClassVar[type[CommitSourceOffset]]
         AdvanceWatermark: ClassVar[type[AdvanceWatermark]]
         SaveServiceCheckpoint: ClassVar[type[SaveServiceCheckpoint]]
@@ -446,18 +449,21 @@ class JoinGroup(RouterCommand):
     """Add or update a member, append new partition names and increment the generation."""
 
     kind: Literal["join_group"] = "join_group"
-    group_id: Id
+    group_id: GroupKey
     member_id: Id
     service_name: Name
     topics: Annotated[tuple[PartitionName, ...], Field(max_length=256)] = ()
     partition_names: Annotated[tuple[PartitionName, ...], Field(max_length=PARTITIONS_MAX)] = ()
+    lease_ms: Count = 0
+    """Makes the member cooperative."""
+    revoke_timeout_ms: Count = 0
 
 
 class LeaveGroup(RouterCommand):
     """Remove a member and increment the generation."""
 
     kind: Literal["leave_group"] = "leave_group"
-    group_id: Id
+    group_id: GroupKey
     member_id: Id
 
 
@@ -465,9 +471,11 @@ class AssignPartitions(RouterCommand):
     """Record a group's partition assignment. It is rejected for any other generation."""
 
     kind: Literal["assign_partitions"] = "assign_partitions"
-    group_id: Id
+    group_id: GroupKey
     generation: Count
     assignments: Annotated[tuple[MemberPartitions, ...], Field(max_length=MEMBERS_MAX)]
+    released_by: OptionalId = ""
+    """The cooperative member that has released the partitions that were revoked from it."""
 
 
 class CommitGroupOffset(RouterCommand):
@@ -479,6 +487,25 @@ class CommitGroupOffset(RouterCommand):
     generation: Count
     partition: Count
     offset: Count
+
+
+class CommitGroupOffsets(RouterCommand):
+    """Advance a group's offsets atomically, by partition name, fenced by generation and owner."""
+
+    kind: Literal["commit_group_offsets"] = "commit_group_offsets"
+    group_id: GroupKey
+    member_id: Id
+    generation: Count
+    offsets: Annotated[dict[PartitionName, Count], Field(max_length=PARTITIONS_MAX)]
+
+
+class ResetGroupOffsets(RouterCommand):
+    """Set offsets of a group without members, or delete them with None, in a new generation."""
+
+    kind: Literal["reset_group_offsets"] = "reset_group_offsets"
+    group_id: GroupKey
+    generation: Count
+    offsets: Annotated[dict[PartitionName, Count | None], Field(max_length=PARTITIONS_MAX)]
 
 
 class CommitSourceOffset(RouterCommand):
@@ -584,6 +611,8 @@ SingleCommand = Annotated[
     | LeaveGroup
     | AssignPartitions
     | CommitGroupOffset
+    | CommitGroupOffsets
+    | ResetGroupOffsets
     | CommitSourceOffset
     | AdvanceWatermark
     | SaveServiceCheckpoint

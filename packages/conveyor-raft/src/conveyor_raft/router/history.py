@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import bisect
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice, takewhile
 
@@ -34,6 +34,8 @@ class Change:
     created: bool
     dropped: bool
     reason: str = ""
+    listed_as: tuple[str, str, Mapping[str, str]] | None = field(default=None, compare=False)
+    """A service's previous namespace, name and labels, which decide who sees its removal."""
 
 
 @dataclass(slots=True)

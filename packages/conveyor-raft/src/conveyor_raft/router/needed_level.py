@@ -40,6 +40,8 @@ def level_of(command: RouterCommand, state: RouterState) -> int:
 
 def level_in_use(state: RouterState) -> int:
     """Return a lower bound on the level that every member needed to reach this state."""
+    if any(one.lease_ms for group in state.groups.values() for one in group.members):
+        return levels.RECORD_FIELDS["groups.members.lease_ms"]
     if any(one.storage_ids for one in state.pipelines.values()):
         return levels.COMMANDS["set_stage_storage"]
     if any(one.hosts or one.origins for one in state.pipelines.values()) or any(

@@ -53,6 +53,11 @@ Name = Annotated[str, Field(pattern=_NAME)]
 OptionalId = Annotated[
     str, Field(pattern=r"^([A-Za-z0-9]([A-Za-z0-9._:/@-]{0,189}[A-Za-z0-9])?)?$")
 ]
+GroupKey = Annotated[
+    str,
+    Field(pattern=rf"^({_NAME[1:-1]}~)?[A-Za-z0-9]([A-Za-z0-9._:/@-]{{0,189}}[A-Za-z0-9])?$"),
+]
+"""A consumer group's `Id`, after `NAMESPACE~` unless it is in the default namespace."""
 PartitionName = Annotated[str, Field(min_length=1, max_length=253)]
 Endpoint = Annotated[str, Field(max_length=300), AfterValidator(_check_endpoint)]
 """`host:port` with an IPv6 host in brackets, or a service's socket as `unix:/path`."""
@@ -241,3 +246,5 @@ class MemberPartitions(Part):
 
     member_id: Id
     partitions: Annotated[tuple[Annotated[int, Field(ge=0)], ...], Field(max_length=PARTITIONS_MAX)]
+    revoking: Annotated[tuple[Count, ...], Field(max_length=PARTITIONS_MAX)] = ()
+    """Those of `partitions` that the member must release."""

@@ -320,6 +320,13 @@ class GroupMemberRecord:
     topics: tuple[str, ...] = ()
     partitions: tuple[int, ...] = ()
     joined_ms: int = 0
+    lease_ms: int = 0
+    """Set for a cooperative member, which keeps each partition until it releases it or leaves."""
+    revoke_timeout_ms: int = 0
+    revoking: tuple[int, ...] = ()
+    """Those of `partitions` that the member must release."""
+    changed_in: int = 0
+    """The generation in which a cooperative member's assignment last changed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -332,6 +339,17 @@ class GroupRecord:
     partition_names: tuple[str, ...] = ()
     offsets: Mapping[int, int] = field(default_factory=dict)
     revision: int = 0
+    namespace: str = ""
+    """Empty for the default namespace."""
+
+    @property
+    def name(self) -> str:
+        """The group's ID within its namespace."""
+        return self.group_id.rpartition("~")[2]
+
+    def is_current(self, member: GroupMemberRecord, generation: int) -> bool:
+        """Return whether a member's assignment is still the one that it had in `generation`."""
+        return (member.changed_in or self.generation) <= generation <= self.generation
 
     def member(self, member_id: str) -> GroupMemberRecord | None:
         """Return the member with this ID, or None."""

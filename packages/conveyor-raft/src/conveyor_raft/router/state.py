@@ -346,10 +346,19 @@ class RouterState:
             subject = _subject_of(table, key, old, new)
             if subject is not None:
                 self.touched.touch(subject, index)
-            if table not in _FREQUENT:
+            if table not in _FREQUENT and not _is_offset_commit(old, new):
                 why = reasons.get((table, key), "") if new is None else _reason_of(new)
                 self.history.remember(
-                    Change(index, timestamp_ms, table, key, old is None, new is None, why)
+                    Change(
+                        index,
+                        timestamp_ms,
+                        table,
+                        key,
+                        old is None,
+                        new is None,
+                        why,
+                        _listed_as(old),
+                    )
                 )
         return changed
 
@@ -487,6 +496,20 @@ def _subject_of(table: Table, key: Key, old: Record | None, new: Record | None) 
         table is Table.POSITIONS and _finished(old) is not _finished(new)
     ):
         return Table.PIPELINES, key[0]
+    return None
+
+
+def _is_offset_commit(old: Record | None, new: Record | None) -> bool:
+    return (
+        isinstance(old, GroupRecord)
+        and isinstance(new, GroupRecord)
+        and old.revision == new.revision
+    )
+
+
+def _listed_as(record: Record | None) -> tuple[str, str, Mapping[str, str]] | None:
+    if isinstance(record, ServiceRecord):
+        return record.namespace, record.service_name, record.labels
     return None
 
 

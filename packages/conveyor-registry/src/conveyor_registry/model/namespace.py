@@ -23,7 +23,7 @@ class Quota(ManifestPart):
     services: Annotated[Count, Field(ge=0, le=_COUNT_MAX)] | None = None
     """Maximum number of registered services."""
     groups: Annotated[Count, Field(ge=0, le=_COUNT_MAX)] | None = None
-    """Maximum number of consumer groups. All consumer groups belong to the namespace `default`."""
+    """Maximum number of consumer groups."""
     documents: Annotated[ByteCount, Within("1KiB", "1024GiB")] | None = None
     """Maximum total size of all documents, measured as the output of `conveyor get documents -o
     json` without whitespace.
