@@ -1,0 +1,94 @@
+"""Keeps a slow instance from holding back the others on an unordered edge.
+
+A source reads only so far beyond its oldest unacknowledged record. Credit lets every consumer queue
+a second or two of work, so a slow consumer would use up that distance while the fast ones sit idle.
+The producer therefore measures each lane's throughput, and limits a straggler's records in flight
+to what it can finish about as soon as the fastest lane finishes its own.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Collection
+
+from conveyor_registry.core.strategies import Target
+from conveyor_sidecar.core.lanes.lane import LaneProducer
+
+HORIZON_MIN_MS = 20
+"""A lane that acknowledges within this time is never a straggler."""
+_SLOWER = 0.7
+"""A straggler has less than this fraction of the fastest lane's throughput."""
+_READ_AHEAD_SHARE = 0.7
+_SMOOTHING = 0.3
+_TIMED_MAX = 4_096
+
+
+class LaneMeter(Target):
+    """The measurements of one lane. Its load is in records.
+
+    Attributes:
+        lane: The lane.
+        per_ms: The records that it acknowledges per millisecond while it has any; 0 if unknown.
+        active_ms: When it was opened, last acknowledged a frame, or got one after being idle.
+        limit: For a straggler, the maximum number of records in flight; otherwise 0.
+    """
+
+    __slots__ = ("_in_flight", "active_ms", "lane", "limit", "per_ms")
+
+    def __init__(self, lane: LaneProducer, now_ms: int) -> None:
+        super().__init__()
+        self.lane = lane
+        self.per_ms = 0.0
+        self.active_ms = now_ms
+        self.limit = 0
+        self._in_flight: deque[tuple[int, int, int]] = deque(maxlen=_TIMED_MAX)
+        """The sequence of each frame, when it was sent, and the load including it."""
+
+    def sent(self, sequence: int, now_ms: int) -> None:
+        """Start timing a frame that the lane has just retained."""
+        if len(self.lane.retained) == 1:
+            self._in_flight.clear()  # Frames may have been withdrawn without an acknowledgement.
+        if not self._in_flight:
+            self.oldest_ms = self.active_ms = now_ms
+        self.load = self.lane.outstanding_records
+        self._in_flight.append((sequence, now_ms, self.load))
+
+    def acknowledged(self, now_ms: int) -> None:
+        """Measure the leading frames that are no longer retained."""
+        in_flight, retained = self._in_flight, self.lane.retained
+        self.load, self.active_ms = self.lane.outstanding_records, now_ms
+        load = sent_ms = 0
+        while in_flight and in_flight[0][0] not in retained:
+            _, sent_ms, load = in_flight.popleft()
+        if not load:
+            return
+        self.observe(now_ms - sent_ms, now_ms)
+        per_ms = load / max(1, now_ms - sent_ms)
+        self.per_ms += (per_ms - self.per_ms) * (_SMOOTHING if self.per_ms else 1)
+        if in_flight:
+            self.oldest_ms = in_flight[0][1]
+
+
+def limit_stragglers(
+    meters: Collection[LaneMeter], read_ahead: int, now_ms: int
+) -> LaneMeter | None:
+    """Update each lane's limit. Return the fastest lane, or None if no lane is limited.
+
+    Args:
+        meters: The lanes of an edge.
+        read_ahead: How many records the producer may hold.
+        now_ms: The current time.
+    """
+    fastest = max(meters, key=lambda one: one.per_ms)
+    if not fastest.per_ms:
+        return None
+    read_ahead_ms = _READ_AHEAD_SHARE * read_ahead / sum([one.per_ms for one in meters])
+    fastest_ms = fastest.delay_ms(now_ms)
+    horizon_ms = max(HORIZON_MIN_MS, min(read_ahead_ms, 2 * fastest_ms))
+    for one in meters:
+        is_slow = 0 < one.per_ms < _SLOWER * fastest.per_ms
+        straggles = is_slow and (
+            one.limit or one.delay_ms(now_ms) > max(horizon_ms, fastest_ms / _SLOWER)
+        )
+        one.limit = 1 + int(one.per_ms * horizon_ms) if straggles else 0
+    return fastest if any(one.limit for one in meters) else None
