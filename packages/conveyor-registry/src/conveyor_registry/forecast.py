@@ -37,6 +37,7 @@ from conveyor_registry.core.changed_ways import keeps_ways
 from conveyor_registry.core.matching import applied_document, parsed_pipeline
 from conveyor_registry.core.observations import Observations
 from conveyor_registry.model import DocumentRefused, Pipeline
+from conveyor_registry.model.policy_descriptions import PolicyChange, policy_changes
 from conveyor_registry.model.service_kind import ServiceKind
 from conveyor_registry.replanner import Replanner
 
@@ -97,6 +98,7 @@ class PipelineForecast:
         reason: What the pipeline will be waiting for or short of.
         repeated: Why in-flight records will be redelivered, or an empty string if none will be.
         stages: The stages in document order, followed by the removed stages.
+        policies: Its routing policies before and after.
     """
 
     pipeline_id: str
@@ -105,6 +107,7 @@ class PipelineForecast:
     reason: str
     repeated: str
     stages: tuple[StageForecast, ...]
+    policies: tuple[PolicyChange, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -319,6 +322,7 @@ def _compared(
         reason="" if new.record is None else new.record.reason,
         repeated=_repeated(before, after, old, new, worked_off),
         stages=tuple(_stage(stage, old, new) for stage in dict.fromkeys(order)),
+        policies=policy_changes(before, after),
     )
 
 

@@ -19,6 +19,7 @@ from prometheus_client.exposition import CONTENT_TYPE_LATEST
 from prometheus_client.registry import Collector
 
 from conveyor_grpc.status_pages import StatusPages
+from conveyor_sdk.carrier.policy_report import merge_reports
 from conveyor_sidecar.core.account.statistics import EngineStatistics, StageCounters
 from conveyor_sidecar.errors import BindError
 from conveyor_sidecar.worker_pages import merged
@@ -156,6 +157,7 @@ class EngineCollector(Collector):
         yield from _counters("stage", "stage_records", _STAGE_COUNTERS, stages)
         yield from _counters("edge", "edge", _EDGE_COUNTERS, edges)
         yield _latencies(stages)
+        yield from _policies(statistics)
         watermarks = GaugeMetricFamily(
             "conveyor_stage_watermark_seconds",
             "Event time up to which all records are acknowledged, as Unix time.",
@@ -195,6 +197,26 @@ def _counters(
         for place, counters in counted.items():
             family.add_metric(place, float(getattr(counters, name)))
         yield family
+
+
+def _policies(statistics: EngineStatistics) -> Iterable[Metric]:
+    labels = ("pipeline", "stage", "policy", "subject")
+    impact = GaugeMetricFamily(
+        "conveyor_stage_policy_impact",
+        "Impact of a routing policy: 0 none, 1 needs attention, 2 slows the stage, 3 blocks it.",
+        labels=labels,
+    )
+    events = CounterMetricFamily(
+        "conveyor_stage_policy_events",
+        "Cumulative figures of a routing policy.",
+        labels=(*labels, "figure"),
+    )
+    for place, held in statistics.open.items():
+        for report in merge_reports(held.policies):
+            impact.add_metric((*place, report.policy, report.subject), report.impact)
+            for name, value in report.counters.items():
+                events.add_metric((*place, report.policy, report.subject, name), value)
+    return impact, events
 
 
 def _latencies(stages: Mapping[tuple[str, str], StageCounters]) -> Metric:

@@ -23,6 +23,7 @@ from conveyor_operations.overview.figures import (
     dead_letters_command,
     stored_dead_letters,
 )
+from conveyor_operations.overview.policies import policies_of, policy_sentence
 from conveyor_operations.overview.silence import silence_sentence, unknown_stages
 from conveyor_operations.overview.watermarks import behind
 from conveyor_operations.overview.why import (
@@ -32,6 +33,7 @@ from conveyor_operations.overview.why import (
     loss_findings,
     stuck_findings,
 )
+from conveyor_sdk.carrier.policy_report import Impact
 
 IN_FULL_MAX = 50
 """Above this number of pipelines, each gets one line instead of a table of its stages."""
@@ -83,6 +85,7 @@ def _in_full(view: ClusterView, status: wire.PipelineStatusResponse) -> Iterator
     yield from _waiting_lines(view, status)
     yield _stage_table(status, view.taken_at)
     yield from _record_lines(status)
+    yield from _policy_lines(status, Impact.NONE)
     yield from _source_backlog_lines(status)
     yield from _backlog_lines(status)
     yield from (Text(shown(last_stored(report))) for report in status.checkpoints)
@@ -114,6 +117,7 @@ def _many_pipelines(view: ClusterView) -> Iterator[Printable]:
     for status in view.pipelines:
         wrong = [
             *_record_lines(status),
+            *_policy_lines(status, Impact.WARNING),
             *_checkpoint_lines(status),
             *_set_aside_lines(status),
             *_imbalance_lines(status, view.taken_at),
@@ -175,6 +179,17 @@ def _record_lines(status: wire.PipelineStatusResponse) -> list[Text]:
     return [
         *(Text(shown(silence_sentence(one)), style="yellow") for one in status.silent_sidecars),
         *(Text(shown(one.sentence), style="red" if one.blocks else "yellow") for one in findings),
+    ]
+
+
+def _policy_lines(status: wire.PipelineStatusResponse, least: Impact) -> list[Text]:
+    """Report the routing policies that have at least this impact."""
+    styles = {Impact.NONE: "", Impact.BLOCKS: "red"}
+    return [
+        Text(shown(policy_sentence(stage, report)), style=styles.get(report.impact, "yellow"))
+        for stage in status.stages
+        for report in policies_of(stage)
+        if report.impact >= least
     ]
 
 

@@ -52,6 +52,19 @@ def pipeline_lines(one: wire.PipelineForecast) -> Iterator[str]:
     widths = [max((len(row[column]) for row in rows), default=0) for column in (0, 1)]
     for stage, number, words in rows:
         yield f"  {stage:{widths[0]}}  {number:{widths[1]}}  {words}"
+    if one.phase_after:
+        yield from (shown(_policy_line(policy)) for policy in one.policies)
+
+
+def _policy_line(one: wire.PolicyForecast) -> str:
+    name = f"{one.policy} of {one.place or 'the pipeline'}"
+    if one.before == one.after:
+        return f"  {name} stays: {one.after}"
+    if not one.before:
+        return f"  {name} is added: {one.after}"
+    if not one.after:
+        return f"  {name} is removed (was: {one.before})"
+    return f"  {name} changes: {one.after} (was: {one.before})"
 
 
 def forecast_data(forecast: wire.Forecast) -> list[dict[str, Any]]:
@@ -73,6 +86,15 @@ def forecast_data(forecast: wire.Forecast) -> list[dict[str, Any]]:
                     "partitions_from_start": stage.partitions_from_start,
                 }
                 for stage in one.stages
+            ],
+            "policies": [
+                {
+                    "place": policy.place or None,
+                    "policy": policy.policy,
+                    "before": policy.before or None,
+                    "after": policy.after or None,
+                }
+                for policy in one.policies
             ],
         }
         for one in forecast.pipelines

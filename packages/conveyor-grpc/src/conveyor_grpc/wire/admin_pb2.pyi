@@ -6,6 +6,7 @@ The routers' administration API, used by operators and the CLI."""
 from collections import abc as _abc
 from conveyor_grpc.wire import checkpoint_pb2 as _checkpoint_pb2
 from conveyor_grpc.wire import errors_pb2 as _errors_pb2
+from conveyor_grpc.wire import policy_report_pb2 as _policy_report_pb2
 from conveyor_grpc.wire import registry_pb2 as _registry_pb2
 from conveyor_grpc.wire import sidecar_pb2 as _sidecar_pb2
 from conveyor_grpc.wire import table_pb2 as _table_pb2
@@ -413,6 +414,7 @@ class PipelineForecast(_message.Message):
     REASON_FIELD_NUMBER: _builtins.int
     REPEATED_BECAUSE_FIELD_NUMBER: _builtins.int
     STAGES_FIELD_NUMBER: _builtins.int
+    POLICIES_FIELD_NUMBER: _builtins.int
     pipeline: _builtins.str
     """"namespace/name"."""
     phase_before: _builtins.str
@@ -427,6 +429,10 @@ class PipelineForecast(_message.Message):
     def stages(self) -> _containers.RepeatedCompositeFieldContainer[Global___StageForecast]:
         """In document order, followed by the removed stages."""
 
+    @_builtins.property
+    def policies(self) -> _containers.RepeatedCompositeFieldContainer[Global___PolicyForecast]:
+        """Includes the unchanged ones."""
+
     def __init__(
         self,
         *,
@@ -436,14 +442,47 @@ class PipelineForecast(_message.Message):
         reason: _builtins.str = ...,
         repeated_because: _builtins.str = ...,
         stages: _abc.Iterable[Global___StageForecast] | None = ...,
+        policies: _abc.Iterable[Global___PolicyForecast] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["phase_after", b"phase_after", "phase_before", b"phase_before", "pipeline", b"pipeline", "reason", b"reason", "repeated_because", b"repeated_because", "stages", b"stages"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["phase_after", b"phase_after", "phase_before", b"phase_before", "pipeline", b"pipeline", "policies", b"policies", "reason", b"reason", "repeated_because", b"repeated_because", "stages", b"stages"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___PipelineForecast: _TypeAlias = PipelineForecast  # noqa: Y015
+
+@_typing.final
+class PolicyForecast(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PLACE_FIELD_NUMBER: _builtins.int
+    POLICY_FIELD_NUMBER: _builtins.int
+    BEFORE_FIELD_NUMBER: _builtins.int
+    AFTER_FIELD_NUMBER: _builtins.int
+    place: _builtins.str
+    """A stage or an edge. Empty for the whole pipeline."""
+    policy: _builtins.str
+    """Its manifest key."""
+    before: _builtins.str
+    """Its description. Empty if it is added."""
+    after: _builtins.str
+    """Empty if it is removed."""
+    def __init__(
+        self,
+        *,
+        place: _builtins.str = ...,
+        policy: _builtins.str = ...,
+        before: _builtins.str = ...,
+        after: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "before", b"before", "place", b"place", "policy", b"policy"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PolicyForecast: _TypeAlias = PolicyForecast  # noqa: Y015
 
 @_typing.final
 class StageForecast(_message.Message):
@@ -1357,6 +1396,7 @@ class StageStatus(_message.Message):
     RECENT_FIELD_NUMBER: _builtins.int
     CONNECTOR_SERVICE_FIELD_NUMBER: _builtins.int
     HOSTS_FIELD_NUMBER: _builtins.int
+    POLICIES_FIELD_NUMBER: _builtins.int
     stage: _builtins.str
     kind: _builtins.str
     service_name: _builtins.str
@@ -1384,6 +1424,10 @@ class StageStatus(_message.Message):
     def hosts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The sidecars of those hosts."""
 
+    @_builtins.property
+    def policies(self) -> _containers.RepeatedCompositeFieldContainer[_policy_report_pb2.PolicyReport]:
+        """The reports of the leader and of all instances, merged, the worst first."""
+
     def __init__(
         self,
         *,
@@ -1398,10 +1442,11 @@ class StageStatus(_message.Message):
         recent: Global___RecentCounts | None = ...,
         connector_service: _builtins.str = ...,
         hosts: _abc.Iterable[_builtins.str] | None = ...,
+        policies: _abc.Iterable[_policy_report_pb2.PolicyReport] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_records_per_second", b"_records_per_second", "recent", b"recent", "records_per_second", b"records_per_second", "total", b"total"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_records_per_second", b"_records_per_second", "connector_service", b"connector_service", "database", b"database", "hosts", b"hosts", "instances", b"instances", "kind", b"kind", "recent", b"recent", "records_per_second", b"records_per_second", "service_name", b"service_name", "stage", b"stage", "total", b"total", "wanted", b"wanted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_records_per_second", b"_records_per_second", "connector_service", b"connector_service", "database", b"database", "hosts", b"hosts", "instances", b"instances", "kind", b"kind", "policies", b"policies", "recent", b"recent", "records_per_second", b"records_per_second", "service_name", b"service_name", "stage", b"stage", "total", b"total", "wanted", b"wanted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__records_per_second: _TypeAlias = _typing.Literal["records_per_second"]  # noqa: Y015
     _WhichOneofArgType__records_per_second: _TypeAlias = _typing.Literal["_records_per_second", b"_records_per_second"]  # noqa: Y015

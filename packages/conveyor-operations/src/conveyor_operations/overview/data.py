@@ -7,6 +7,7 @@ from conveyor_grpc.wire import sidecar_pb2
 from conveyor_grpc.wire.sidecar_pb2 import EdgeAccount
 from conveyor_operations.overview.cluster import ClusterView, Member, told_tables
 from conveyor_operations.overview.figures import Data, health_word, iso_of, kind_word, seconds_of
+from conveyor_operations.overview.policies import policies_of, policy_data
 from conveyor_operations.overview.silence import silence_data
 from conveyor_operations.overview.watermarks import watermark_data
 
@@ -250,6 +251,7 @@ def _stage_data(stage: wire.StageStatus) -> Data:
         "records_per_second": rate_of(stage),
         "recent": _recent_data(stage.recent) if stage.HasField("recent") else None,
         "watermark": watermark_data(total),
+        "policies": [policy_data(report) for report in policies_of(stage)],
         "last_error": total.last_error or None,
     }
 

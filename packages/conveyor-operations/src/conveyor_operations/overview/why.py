@@ -31,8 +31,15 @@ from conveyor_operations.overview.figures import (
     dead_letters_command,
     stored_dead_letters,
 )
+from conveyor_operations.overview.policies import (
+    policies_of,
+    policy_evidence,
+    policy_sentence,
+    restraints,
+)
 from conveyor_operations.overview.silence import silence_sentence, unknown_stages
 from conveyor_operations.overview.watermarks import holder
+from conveyor_sdk.carrier.policy_report import Impact
 from conveyor_sdk.errors import WAITS_FOR_CONFIG
 
 SLOW_CALL_MS = 1_000
@@ -136,11 +143,36 @@ class _Graph:
 def explain(status: PipelineStatusResponse) -> Explanation:
     """Explain why a pipeline is slow or stuck, or report that it is neither."""
     found = _explain_pause(status) if status.summary.paused_for else _explain_records(status)
+    warnings = [one for stage in status.stages for one in _policies(stage, Impact.WARNING)]
     return replace(
         found,
-        evidence=(*found.evidence, *map(last_stored, status.checkpoints)),
-        others=(*found.others, *_unreachable_letters(status), *checkpoint_findings(status)),
+        evidence=(*found.evidence, *map(last_stored, status.checkpoints), *_policy_notes(status)),
+        others=(
+            *found.others,
+            *_unreachable_letters(status),
+            *checkpoint_findings(status),
+            *warnings,
+        ),
     )
+
+
+def _policy_notes(status: PipelineStatusResponse) -> list[str]:
+    """Describe the policies that are configured and cause no problem."""
+    return [one.sentence for stage in status.stages for one in _policies(stage, Impact.NONE)]
+
+
+def _policies(stage: StageStatus, impact: Impact) -> list[Cause]:
+    """Return the routing policies that have this impact on a stage."""
+    return [
+        Cause(
+            stage.stage,
+            policy_sentence(stage, one),
+            policy_evidence(one),
+            blocks=impact is Impact.BLOCKS,
+        )
+        for one in policies_of(stage)
+        if one.impact is impact
+    ]
 
 
 def _unreachable_letters(status: PipelineStatusResponse) -> Iterator[Cause]:
@@ -361,7 +393,8 @@ def _own(stage: StageStatus, graph: _Graph) -> list[Cause]:
         return [unmet]
     stuck = _stuck(stage, graph)
     symptoms = [stuck] if stuck is not None else [_retries(stage), _slow_call(stage)]
-    found = [_disconnected(stage), _unread(stage), _uncut(stage), _letters(stage), *symptoms]
+    found = [_disconnected(stage), _unread(stage), _uncut(stage), _letters(stage)]
+    found += _policies(stage, Impact.BLOCKS) or [*_policies(stage, Impact.SLOWS), *symptoms]
     own = [finding for finding in found if finding is not None]
     if own or graph.is_victim(stage.stage):
         return own
@@ -525,8 +558,10 @@ def is_stuck(counters: StageCounters) -> bool:
 def _stuck(stage: StageStatus, graph: _Graph) -> Cause | None:
     """Detect calls that keep failing or timing out, with no success in between."""
     total = stage.total
-    waits = not (total.calls_open or total.put_off) and graph.is_victim(stage.stage)
-    if not is_stuck(total) or total.deserted or waits:
+    waits = not (total.calls_open or total.put_off) and (
+        graph.is_victim(stage.stage) or restraints(stage)
+    )
+    if not is_stuck(total) or total.deserted or waits or _policies(stage, Impact.BLOCKS):
         return None
     stalled = sum(one.counters.stalled_ms >= STUCK_MS for one in stage.instances)
     some = 0 < stalled < len(stage.instances)

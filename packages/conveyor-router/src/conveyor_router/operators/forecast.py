@@ -75,6 +75,7 @@ def _pipeline(one: PipelineForecast, room: int) -> tuple[wire.PipelineForecast, 
         phase_after=one.phase_after or "",
         reason=one.reason,
         repeated_because=one.repeated,
+        policies=[wire.PolicyForecast(**policy._asdict()) for policy in one.policies],
     )
     named = left_out = 0
     for stage in one.stages:

@@ -3,8 +3,12 @@
 import { html, useEffect, useMemo, useRef, useState } from "./vendor/preact.js";
 import { toneOf } from "./format.js";
 
-export const State = ({ of }) =>
-  html`<span class="state ${toneOf(of)}"><span class="dot" aria-hidden="true"></span>${of}</span>`;
+export const State = ({ of, tone = toneOf(of) }) =>
+  html`<span class="state ${tone}"><span class="dot" aria-hidden="true"></span>${of}</span>`;
+
+// Renders text between backticks as code.
+export const Said = ({ text }) =>
+  text.split("`").map((part, place) => (place % 2 ? html`<code>${part}</code>` : part));
 
 export const Empty = ({ children }) => html`<p class="empty">${children}</p>`;
 

@@ -3,6 +3,7 @@
 import * as dagre from "./vendor/dagre.js";
 import { html, useEffect, useMemo, useRef, useState } from "./vendor/preact.js";
 import { duration, shortCount, shortRate, span, toneOf } from "./format.js";
+import { policyTone } from "./policies.js";
 
 const NODE = { width: 184, height: 76 };
 const LABEL = { width: 100, height: 60 };
@@ -136,6 +137,8 @@ function Label({ edge, place }) {
 // Summarizes a stage in one line: its problem if it has one, otherwise its activity.
 function Activity({ stage }) {
   if (!stage.known) return html`<span class="warn-text">no report</span>`;
+  const policy = stage.policies.find((one) => ["slows", "blocks"].includes(one.impact));
+  if (policy) return html`<span class="${policyTone(policy)}-text">${policy.policy} ${policy.state}</span>`;
   if (stage.stuck) return html`<span class="bad-text">stuck for ${duration(stage.stalled_ms / 1000)}</span>`;
   const errors = [
     stage.put_off > 0 && `${shortCount(stage.put_off)} to retry`,

@@ -7,8 +7,9 @@ import { History } from "./history.js";
 import { Letters } from "./letters.js";
 import { Logs } from "./logs.js";
 import { Manifest } from "./manifest.js";
-import { Empty, State, Table, Title } from "./components.js";
+import { Empty, Said, State, Table, Title } from "./components.js";
 import { pathOf } from "./pipelines.js";
+import { Policies } from "./policies.js";
 import { Question } from "./confirmation.js";
 import { Records } from "./records.js";
 import { ago, count, duration, lowerBound, rate, span } from "./format.js";
@@ -106,10 +107,6 @@ function Why({ why, state }) {
   </section>`;
 }
 
-// Renders text between backticks as code.
-const Said = ({ text }) =>
-  text.split("`").map((part, place) => (place % 2 ? html`<code>${part}</code>` : part));
-
 const inFlight = (stage) => (stage.known ? count(stage.open_records) : "unknown");
 
 function Overview({ pipeline, path }) {
@@ -126,6 +123,7 @@ function Overview({ pipeline, path }) {
   ];
   return html`<h2>Stages</h2>
     <${Table} label="Stages" columns=${columns} rows=${pipeline.stages} keyOf=${(one) => one.stage} />
+    <${Policies} stages=${pipeline.stages} />
     <h2>Edges</h2>
     <${Table} label="Edges" columns=${EDGES} rows=${pipeline.edges} keyOf=${(one) => one.edge} />
     ${!pipeline.counters_complete &&
@@ -207,6 +205,7 @@ function Stage({ seen, pipeline, id, name, view = "", may, path }) {
     ${here.path === "records" && html`<${Records} key=${name} id=${id} stage=${name} />`}
     ${here.path === "logs" && html`<${Logs} key=${name} id=${id} stage=${name} />`}
     ${!here.path && html`<${Instances} stage=${stage} instances=${seen.items[`instances ${name}`]?.instances} />`}
+    ${!here.path && html`<${Policies} stages=${[stage]} />`}
   </section>`;
 }
 
