@@ -37,6 +37,7 @@ from conveyor_config.values import (
 )
 from conveyor_raft.config import RaftConfig, SettingPath
 from conveyor_registry.model import Endpoint, split_endpoint
+from conveyor_registry.model.load_balancing import WEIGHT_MAX
 from conveyor_registry.model.name_fields import Name
 from conveyor_registry.model.units import ByteCount, Count, Flag, Ratio, Within
 
@@ -557,6 +558,14 @@ class SidecarSettings(ProcessSettings):
     """Name displayed next to the sidecar's ID. On Kubernetes, set it to the pod name."""
     namespace: Annotated[Name, Field(json_schema_extra=_variable("NAMESPACE"))] = "default"
     """Namespace whose pipelines this sidecar runs."""
+    zone: Annotated[str, Field(max_length=63)] | None = None
+    """Availability zone of this sidecar's services, unless they have a `zone` label. Unordered
+    edges prefer instances in the sender's zone.
+    """
+    weight: Annotated[Count, Field(ge=0, le=WEIGHT_MAX)] = 1
+    """Relative capacity of this sidecar's services, unless they have a `weight` label. With 0,
+    they are standbys.
+    """
     cluster_endpoint: Annotated[
         Endpoints, Field(min_length=1, json_schema_extra=_variable("CLUSTER_ENDPOINT"))
     ] = ("localhost:50051",)

@@ -3,7 +3,8 @@
 It guarantees, in order of priority:
 
 1. Every partition with an eligible member gets exactly one owner.
-2. The owners' partition counts differ by at most one, as far as eligibility allows.
+2. The owners' partition counts differ by at most one, as far as eligibility allows. With weights,
+   the highest count per unit of weight is as low as possible.
 3. No partition moves unnecessarily.
 
 A first assignment consists of contiguous ranges, like Kafka's range assignor. Later ones are
@@ -43,6 +44,7 @@ def assign(
     members: Sequence[M],
     current: Mapping[P, M],
     eligible: Mapping[P, frozenset[M]] | None = None,
+    weights: Mapping[M, int] | None = None,
 ) -> dict[P, M]:
     """Assign partitions to members evenly, moving as few as possible.
 
@@ -51,6 +53,8 @@ def assign(
         members: The members, in any order. Ties are broken in sorted order.
         current: The current owner of each partition. Unknown owners and partitions are ignored.
         eligible: The members that may own each partition. With None, all members are eligible.
+        weights: The members' relative capacities, 1 by default. A member with weight 0 gets only
+            partitions for which no other is eligible.
 
     Returns:
         The owner of each partition. Partitions without an eligible member are omitted.
@@ -58,10 +62,13 @@ def assign(
     crew = sorted(set(members))
     if not crew:
         return {}
-    if eligible is None:
+    given = {member: (weights or {}).get(member, 1) for member in crew}
+    if eligible is None and len(set(given.values())) == 1:
         shares = even_shares([current.get(partition) for partition in partitions], crew)
         return dict(zip(partitions, shares, strict=True))
-    allowed = _allowed(partitions, frozenset(crew), eligible)
+    if eligible is None:
+        eligible = dict.fromkeys(partitions, frozenset(crew))
+    allowed = _allowed(partitions, given, eligible)
     owned: dict[M, list[P]] = {member: [] for member in crew}
     homeless: list[P] = []
     for partition in partitions:
@@ -71,9 +78,15 @@ def assign(
         elif allowed[partition]:
             homeless.append(partition)
     load = {member: len(parts) for member, parts in owned.items()}
-    _settle(homeless, allowed, owned, _quotas(crew, load, len(homeless) + sum(load.values())))
+    wanted, total = len(homeless) + sum(load.values()), sum(given.values())
+    if len(set(given.values())) == 1:
+        quotas = _quotas(crew, load, wanted)
+    else:
+        quotas = {member: wanted * weight // total for member, weight in given.items()}
+    capacity = {member: weight or 1 for member, weight in given.items()}
+    _settle(homeless, allowed, owned, quotas, capacity)
     # Overloaded members shed partitions along augmenting paths.
-    owned = _level(owned, allowed)
+    owned = _level(owned, allowed, capacity)
     order = {partition: place for place, partition in enumerate(partitions)}
     return {p: member for member in crew for p in sorted(owned[member], key=order.__getitem__)}
 
@@ -113,12 +126,13 @@ def even_shares(owners: Iterable[M | None], members: Iterable[M]) -> list[M]:
 
 
 def _allowed(
-    partitions: Iterable[P], crew: frozenset[M], eligible: Mapping[P, frozenset[M]]
+    partitions: Iterable[P], weights: Mapping[M, int], eligible: Mapping[P, frozenset[M]]
 ) -> Mapping[P, frozenset[M]]:
     # Most partitions share a few sets of eligible members, so intersect each set only once.
     nobody: frozenset[M] = frozenset()
     given = {partition: eligible.get(partition, nobody) for partition in partitions}
-    here = {who: who & crew for who in set(given.values())}
+    crew, active = frozenset(weights), frozenset(filter(weights.__getitem__, weights))
+    here = {who: who & active or who & crew for who in set(given.values())}
     return {partition: here[who] for partition, who in given.items()}
 
 
@@ -134,6 +148,7 @@ def _settle(
     allowed: Mapping[P, frozenset[M]],
     owned: Mapping[M, list[P]],
     quota: Mapping[M, int],
+    capacity: Mapping[M, int],
 ) -> None:
     """Give each partition to the first member with room, keeping neighbours together."""
     # A full member stays full, so each eligible set keeps a queue of its members with room.
@@ -145,18 +160,23 @@ def _settle(
         waiting = roomy[who]
         while waiting and len(owned[waiting[0]]) >= quota[waiting[0]]:
             waiting.popleft()
-        taker = waiting[0] if waiting else min(sorted(who), key=lambda one: len(owned[one]))
+        if waiting:
+            taker = waiting[0]
+        else:
+            taker = min(sorted(who), key=lambda one: (len(owned[one]) + 1) / capacity[one])
         owned[taker].append(partition)
 
 
-def _level(owned: Mapping[M, list[P]], allowed: Mapping[P, frozenset[M]]) -> dict[M, list[P]]:
+def _level(
+    owned: Mapping[M, list[P]], allowed: Mapping[P, frozenset[M]], capacity: Mapping[M, int]
+) -> dict[M, list[P]]:
     """Move partitions along augmenting paths while that reduces the imbalance."""
     shares: dict[M, _Share[M, P]] = {member: {} for member in owned}
     for member, parts in owned.items():
         for partition in parts:
             shares[member].setdefault(allowed[partition], []).append(partition)
     load = {member: len(parts) for member, parts in owned.items()}
-    while path := _path(shares, load):
+    while path := _path(shares, load, capacity):
         for who, giver, taker in path:
             given = shares[giver][who]
             shares[taker].setdefault(who, []).append(given.pop())
@@ -169,17 +189,21 @@ def _level(owned: Mapping[M, list[P]], allowed: Mapping[P, frozenset[M]]) -> dic
     }
 
 
-def _path(shares: Mapping[M, _Share[M, P]], load: Mapping[M, int]) -> list[_Move[M]]:
+def _path(
+    shares: Mapping[M, _Share[M, P]], load: Mapping[M, int], capacity: Mapping[M, int]
+) -> list[_Move[M]]:
     """Return the shortest chain of moves that reduces the imbalance, last move first.
 
-    It leads from the fullest possible member to one that has at least two partitions fewer.
+    It leads from the fullest possible member to one that is less full even with one more partition.
     """
-    least = min(load.values())
+    now = {member: count / capacity[member] for member, count in load.items()}
+    with_another = {member: (count + 1) / capacity[member] for member, count in load.items()}
+    least = min(with_another.values())
     came: dict[M, _Move[M] | None] = {}
     # A member that could not relieve a fuller one cannot relieve later ones, so each is visited
     # once.
-    for full in sorted(load, key=lambda member: (-load[member], member)):
-        if load[full] < least + 2:
+    for full in sorted(load, key=lambda member: (-now[member], member)):
+        if now[full] <= least:
             break
         pending = deque([] if full in came else [full])
         came.setdefault(full, None)
@@ -188,7 +212,7 @@ def _path(shares: Mapping[M, _Share[M, P]], load: Mapping[M, int]) -> list[_Move
             for who in shares[giver]:
                 for taker in sorted(who.difference(came)):
                     came[taker] = (who, giver, taker)
-                    if load[taker] <= load[full] - 2:
+                    if with_another[taker] < now[full]:
                         return _walk(came, taker)
                     pending.append(taker)
     return []

@@ -25,6 +25,8 @@ from conveyor_registry.core.assignors import assign, even_shares
 from conveyor_registry.core.entries import lists
 from conveyor_registry.core.handover import HandOver
 from conveyor_registry.core.matching import Candidate
+from conveyor_registry.core.zones import readers_in_zone, weights_of
+from conveyor_registry.model.load_balancing import LoadBalancing
 
 Chosen = Mapping[int, Candidate]
 """The candidate that runs each instance of a stage, by index."""
@@ -37,8 +39,14 @@ class SourcePartitions:
     """The replicated partitions of one source stage, read once per plan."""
 
     def __init__(
-        self, state: RouterState, pipeline_id: str, stage: str, hand_over: HandOver
+        self,
+        state: RouterState,
+        pipeline_id: str,
+        stage: str,
+        hand_over: HandOver,
+        policy: LoadBalancing | None = None,
     ) -> None:
+        self._policy = policy
         self._state = state
         self._of = {"pipeline_id": pipeline_id, "stage": stage}
         self._rows = state.partitions_of(pipeline_id, stage)
@@ -137,15 +145,33 @@ class SourcePartitions:
             return owners
         names, finished = [*self._names, *fresh], self._finished
         if not finished:
-            return _shares(names, owners, chosen, offers)
+            return self._shares(names, owners, chosen, offers)
         unread = [name not in finished for name in names]
         shares = iter(
-            _shares(list(compress(names, unread)), list(compress(owners, unread)), chosen, offers)
+            self._shares(
+                list(compress(names, unread)), list(compress(owners, unread)), chosen, offers
+            )
         )
         return [
             next(shares) if is_unread else owner
             for owner, is_unread in zip(owners, unread, strict=True)
         ]
+
+    def _shares(
+        self, names: Sequence[str], owners: Sequence[int | None], chosen: Chosen, offers: Offers
+    ) -> list[int | None]:
+        """Return the desired owner of each partition, given the current owners."""
+        weights = weights_of(self._state, chosen)
+        is_even = weights is None and self._policy is None
+        everywhere = is_even and all(len(who) == len(chosen) for who in offers.groups)
+        if everywhere and (offers.are_just(names) or all(map(offers.by_name.__contains__, names))):
+            return [*even_shares(owners, chosen)]
+        eligible = offers.by_name
+        if self._policy is not None:
+            eligible = readers_in_zone(self._state, self._policy, chosen, eligible)
+        current = {name: one for name, one in zip(names, owners, strict=True) if one is not None}
+        given = assign(names, list(chosen), current, eligible, weights)
+        return [given.get(name) for name in names]
 
     def _unsettled(
         self, chosen: Chosen, wanted: Sequence[int | None], ends: Collection[bool]
@@ -229,15 +255,3 @@ def _bits(number: int) -> Iterator[int]:
         place = number.bit_length() - 1
         yield place
         number ^= 1 << place
-
-
-def _shares(
-    names: Sequence[str], owners: Sequence[int | None], chosen: Chosen, offers: Offers
-) -> list[int | None]:
-    """Return the desired owner of each partition, given the current owners."""
-    everywhere = all(len(who) == len(chosen) for who in offers.groups)
-    if everywhere and (offers.are_just(names) or all(map(offers.by_name.__contains__, names))):
-        return [*even_shares(owners, chosen)]
-    current = {name: owner for name, owner in zip(names, owners, strict=True) if owner is not None}
-    given = assign(names, list(chosen), current, offers.by_name)
-    return [given.get(name) for name in names]

@@ -59,6 +59,12 @@ class LoadBalancing(ManifestPart):
         return ", ".join(parts) or "by weight and zone"
 
 
+def labels_for(zone: str | None, weight: int) -> dict[str, str]:
+    """Return the labels that express a zone and a weight, without the defaults."""
+    labels = {ZONE_LABEL: zone} if zone else {}
+    return labels if weight == 1 else {**labels, WEIGHT_LABEL: str(weight)}
+
+
 def parse_weight(text: str) -> int | None:
     """Return a weight, or None if the text is not an integer from 0 to `WEIGHT_MAX`."""
     return int(text) if text.isdecimal() and int(text) <= WEIGHT_MAX else None
