@@ -9,6 +9,7 @@ import pytest
 
 from conveyor_raft.router import PipelinePhase, RouterCommand, RouterState, ServiceHealth
 from conveyor_registry import Matcher, parsed_pipeline
+from conveyor_registry.core.changed_ways import is_drained
 from conveyor_registry.core.pipeline_change import PipelineChange
 from conveyor_registry.core.stage_storage import storage_commands
 from conveyor_registry.forecast import Forecast
@@ -368,3 +369,19 @@ def test_a_forecast_assumes_that_the_host_accepts_the_config(world, running: Hos
     assert (found.phase_after, found.stages[1].after) == (PipelinePhase.RUNNING, 1)
     assert found.reason == "provided that a connector host accepts the config of 'out'"
     assert "the extra `kafka`" in forecast(out={"sink": "connector/kafka"}).reason
+
+
+@pytest.mark.parametrize("host_is_lost", [True, False])
+def test_a_pause_without_the_host_of_the_source_is_not_a_drain(world, hosts, host_is_lost):
+    hosts.traits = {"src": {"stable_offsets": True}, "out": {"transactional": True}}
+    world.pipeline(**spec(delivery="exactly-once"))
+    hosts.start("a")
+    hosts.build()
+    assert world.phase() == RUNNING
+    if host_is_lost:
+        hosts.stop("a")
+    world.raft.apply(C.DisablePipeline(pipeline_id=P))
+    world.drained |= {(P, "a")}
+    world.settle()
+    assert world.phase()[0] is PipelinePhase.STOPPED
+    assert is_drained(world.state, world.state.pipelines[P], document()) is not host_is_lost

@@ -118,7 +118,7 @@ class PipelineSteps:
         if pause_ends_ms is not None and pause_ends_ms <= now_ms:
             self._commands.append(resume_command(record))
         elif not record.enabled or record.deleting:
-            self._wind_down(seen, now_ms)
+            self._wind_down(hosts, seen, now_ms)
         elif record.phase is PipelinePhase.FAILED or (
             record.phase is PipelinePhase.COMPLETED and record.pipeline_id not in seen.redriven
         ):
@@ -323,7 +323,7 @@ class PipelineSteps:
 
     # Disabled and deleted pipelines
 
-    def _wind_down(self, seen: Observations, now_ms: int) -> None:
+    def _wind_down(self, hosts: PipelineHosts | None, seen: Observations, now_ms: int) -> None:
         """Drain and stop the pipeline, and purge it if it was deleted."""
         record, why = self._record, "deleted" if self._record.deleting else "disabled"
         rows = self._instances
@@ -335,7 +335,7 @@ class PipelineSteps:
                 PipelinePhase.COMPLETED,
                 PipelinePhase.FAILED,
             ):
-                self._phase(PipelinePhase.STOPPED, why + self._interruption())
+                self._phase(PipelinePhase.STOPPED, why + self._interruption(hosts))
             return
         reading = any(row.owned for row in self._partitions)
         reading = reading or any(self._matcher.is_pushed(row.service_id) for row in rows)
@@ -350,12 +350,12 @@ class PipelineSteps:
             if late:
                 why += f"; {NOT_DRAINED} {seen.drain_max_ms / 1_000:g} s"
         else:
-            why += self._interruption()
+            why += self._interruption(hosts)
         self._revoke_all()
         if record.phase not in (PipelinePhase.COMPLETED, PipelinePhase.FAILED):
             self._phase(PipelinePhase.STOPPED, why)
 
-    def _interruption(self) -> str:
+    def _interruption(self, hosts: PipelineHosts | None) -> str:
         """Return the suffix of the reason if records may have been in flight when a service left.
 
         Their replay must take the same routes, so a stop without a drain must not count as one.
@@ -363,8 +363,10 @@ class PipelineSteps:
         pipeline, of = self.pipeline, self._record.pipeline_id
         if pipeline is None or pipeline.delivery is not Delivery.EXACTLY_ONCE:
             return ""
-        has_read = any(self._state.partitions_of(of, stage) for stage in self._sources(pipeline))
-        if has_read and self._errors(pipeline):
+        read = [stage for stage in self._sources(pipeline) if self._state.partitions_of(of, stage)]
+        hosted = hosts.stages if hosts else {}
+        lacks_host = any(stage in hosted and not hosted[stage].candidates for stage in read)
+        if lacks_host or (read and self._errors(pipeline)):
             return f"; {NOT_DRAINED} a service became unavailable"
         return ""
 
