@@ -37,6 +37,7 @@ from conveyor_registry.liveness import Liveness
 from conveyor_router.gated_log import GatedLog
 from conveyor_router.history.recorder import Recorder
 from conveyor_router.history.store import HistoryStore, Mark
+from conveyor_router.operators.balancing_reports import balancing_reports
 from conveyor_router.operators.checkpoint_reports import CheckpointReports
 from conveyor_router.sidecars.counters import CountersBook
 from conveyor_router.sidecars.ledger_history import AuditBook
@@ -110,7 +111,7 @@ class ControlPlane:
         self.history = HistoryStore()
         self.recorder = Recorder(self.history, options.sidecar_lease_ms)
         self.checkpoints = CheckpointReports()
-        self.policy_reporters: dict[str, PolicyReporter] = {}
+        self.policy_reporters: dict[str, PolicyReporter] = {"loadBalancing": balancing_reports}
         self.told_tables: dict[str, tuple[int, int]] = {}
         self.reported_settings: Mapping[str, str] = {}
         """The current values of the settings that should match on all routers."""

@@ -37,6 +37,7 @@ from conveyor_grpc.wire.connector_checks_pb2_grpc import add_ConnectorChecksServ
 from conveyor_grpc.wire.settings_pb2_grpc import add_SettingsServicer_to_server
 from conveyor_grpc.wire.stage_logs_pb2_grpc import add_StageLogsServicer_to_server
 from conveyor_grpc.wire.taps_pb2_grpc import add_TapsServicer_to_server
+from conveyor_registry.model.load_balancing import labels_for
 from conveyor_sdk.carrier import StreamLimits
 from conveyor_sdk.log_lines import dropped_lines
 from conveyor_sdk.process.local_token import TokenError, read_local_token, token_for
@@ -133,6 +134,7 @@ class SidecarNode:
             pod_name=settings.pod_name,
             namespace=settings.namespace,
             version=version("conveyor-sidecar"),
+            labels=labels_for(settings.zone, settings.weight),
             worker=worker,
         )
         self._further_metrics = further_metrics

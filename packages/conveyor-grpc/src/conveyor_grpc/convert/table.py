@@ -28,6 +28,8 @@ def instance_message(instance: TableInstance) -> wire.StageInstance:
         service_endpoint=instance.service_endpoint,
         capabilities=description_message(instance.service),
         health=MESSAGE_OF_HEALTH[instance.health],
+        zone=instance.zone,
+        weight=None if instance.weight == 1 else instance.weight,
         leaving=instance.leaving,
         deserted=instance.deserted,
     )
@@ -47,6 +49,8 @@ def brief_instance_message(instance: TableInstance) -> wire.StageInstance:
         boot_id=instance.boot_id,
         sidecar_endpoint=instance.sidecar_endpoint,
         capabilities=capabilities,
+        zone=instance.zone,
+        weight=None if instance.weight == 1 else instance.weight,
         leaving=instance.leaving,
         deserted=instance.deserted,
     )

@@ -344,6 +344,8 @@ class StageInstance(_message.Message):
     HEALTH_FIELD_NUMBER: _builtins.int
     LEAVING_FIELD_NUMBER: _builtins.int
     DESERTED_FIELD_NUMBER: _builtins.int
+    ZONE_FIELD_NUMBER: _builtins.int
+    WEIGHT_FIELD_NUMBER: _builtins.int
     stage: _builtins.str
     index: _builtins.int
     term: _builtins.int
@@ -360,6 +362,10 @@ class StageInstance(_message.Message):
     """Its sidecar is draining, so it takes no new work that another instance can do."""
     deserted: _builtins.bool
     """Its service is gone and has not been replaced yet."""
+    zone: _builtins.str
+    """Empty if it has none."""
+    weight: _builtins.int
+    """Its relative capacity. Unset means 1."""
     @_builtins.property
     def capabilities(self) -> _info_pb2.ServiceDescription: ...
     def __init__(
@@ -377,12 +383,16 @@ class StageInstance(_message.Message):
         health: _registry_pb2.ServiceHealth.ValueType = ...,
         leaving: _builtins.bool = ...,
         deserted: _builtins.bool = ...,
+        zone: _builtins.str = ...,
+        weight: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["capabilities", b"capabilities"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_weight", b"_weight", "capabilities", b"capabilities", "weight", b"weight"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["boot_id", b"boot_id", "capabilities", b"capabilities", "deserted", b"deserted", "health", b"health", "index", b"index", "leaving", b"leaving", "service_endpoint", b"service_endpoint", "service_id", b"service_id", "sidecar_endpoint", b"sidecar_endpoint", "sidecar_id", b"sidecar_id", "stage", b"stage", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_weight", b"_weight", "boot_id", b"boot_id", "capabilities", b"capabilities", "deserted", b"deserted", "health", b"health", "index", b"index", "leaving", b"leaving", "service_endpoint", b"service_endpoint", "service_id", b"service_id", "sidecar_endpoint", b"sidecar_endpoint", "sidecar_id", b"sidecar_id", "stage", b"stage", "term", b"term", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__weight: _TypeAlias = _typing.Literal["weight"]  # noqa: Y015
+    _WhichOneofArgType__weight: _TypeAlias = _typing.Literal["_weight", b"_weight"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__weight) -> _WhichOneofReturnType__weight | None: ...
 
 Global___StageInstance: _TypeAlias = StageInstance  # noqa: Y015
 

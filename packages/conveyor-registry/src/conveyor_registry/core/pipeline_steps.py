@@ -45,6 +45,7 @@ from conveyor_registry.core.stage_databases import (
 from conveyor_registry.core.stage_needs import unmet_needs
 from conveyor_registry.core.stage_origins import StageOrigin, origins_of
 from conveyor_registry.core.tick_partitions import tick_commands
+from conveyor_registry.core.zones import ranked_by_zone
 from conveyor_registry.model import (
     DocumentRefused,
     Pipeline,
@@ -258,7 +259,9 @@ class PipelineSteps:
     def _sources(self, pipeline: Pipeline) -> dict[str, SourcePartitions]:
         of = self._record.pipeline_id
         return {
-            stage.id: SourcePartitions(self._state, of, stage.id, self._hand_over)
+            stage.id: SourcePartitions(
+                self._state, of, stage.id, self._hand_over, stage.load_balancing
+            )
             for stage in pipeline.stages
             if stage.kind is ServiceKind.SOURCE
         }
@@ -282,7 +285,8 @@ class PipelineSteps:
                 held = sources[stage.id].held()
             else:
                 held = {row.index for row in rows if self._hand_over.works_off(row, surplus)}
-            chosen = place(current, candidates[stage.id], wanted, self._load, held)
+            ranked = ranked_by_zone(self._state, stage.load_balancing, candidates[stage.id])
+            chosen = place(current, ranked, wanted, self._load, held)
             self._leaving[stage.id] = {index: current[index] for index in held - chosen.keys()}
             self._load.come(one.sidecar_id for one in chosen.values())
             placement[stage.id] = chosen

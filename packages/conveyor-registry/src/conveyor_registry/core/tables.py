@@ -35,6 +35,7 @@ from conveyor_registry.core.matching import (
     parsed_pipeline,
 )
 from conveyor_registry.model import DocumentRefused, Pipeline, ServiceDocument, connector_of
+from conveyor_registry.model.load_balancing import weight_in, zone_in
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +70,8 @@ class TableInstance:
     """Whether it is draining or surplus. It then takes no work that another instance can take."""
     deserted: bool = False
     """Whether its service has disappeared and has not been replaced yet."""
+    zone: str = ""
+    weight: int = 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -361,6 +364,8 @@ def table_instance(facts: InstanceFacts) -> TableInstance:
         health=health,
         leaving=facts.leaving,
         deserted=facts.deserted,
+        zone=zone_in(service.labels, sidecar.labels),
+        weight=weight_in(service.labels, sidecar.labels),
     )
 
 

@@ -16,6 +16,7 @@ from pydantic_core import PydanticCustomError
 
 from conveyor_registry.model.config_values import NestedConfig, nested_keys
 from conveyor_registry.model.document import Absent, Document
+from conveyor_registry.model.load_balancing import LoadBalancing
 from conveyor_registry.model.name_fields import (
     NAME_SCHEMA,
     SERVICE_SCHEMA,
@@ -129,6 +130,8 @@ class Stage(ManifestPart):
     reports the shortfall. Defaults to all registered instances, or to one for a connector and for
     a service with a static `endpoint`.
     """
+    load_balancing: LoadBalancing | None = None
+    """How records, keys or source partitions are divided among the instances."""
     match: HostMatch | None = None
     """For connectors, the hosts that may run the stage. Its labels override those of the service
     document key by key.

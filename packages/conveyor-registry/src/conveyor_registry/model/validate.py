@@ -17,6 +17,7 @@ from conveyor_registry.model.connectors import service_name
 from conveyor_registry.model.document import DOCUMENT_BYTES_MAX, check_config_size
 from conveyor_registry.model.graph import Graph
 from conveyor_registry.model.kinds import AnyDocument
+from conveyor_registry.model.load_balancing_checks import check_load_balancing
 from conveyor_registry.model.names import is_loopback, nearest
 from conveyor_registry.model.pipeline import Edge, Pipeline, Stage
 from conveyor_registry.model.policies import Delivery, Order, Slow
@@ -65,6 +66,7 @@ def check_meaning(pipeline: Pipeline) -> list[Problem]:
             *_check_losses(pipeline),
             *_check_idle_keys(pipeline),
             *_check_order(pipeline, graph),
+            *check_load_balancing(pipeline),
             *_check_shape(pipeline, graph),
         ]
     return problems

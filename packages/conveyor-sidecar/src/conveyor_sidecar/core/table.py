@@ -20,6 +20,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import NamedTuple
 
+from conveyor_registry.model.load_balancing import LoadBalancing
 from conveyor_sdk.carrier.frame import Frame
 from conveyor_sidecar.core.stage.quarantine import Quarantine
 
@@ -133,6 +134,7 @@ class Stage:
         identity: Its name in record IDs, which a rename does not change; empty for `name`.
         table_output: What its service emits for a table.
         seeks: Increases with each seek of this source or an upstream source.
+        load_balancing: How the edges into it divide their records; see `core/edges/balancing.py`.
     """
 
     name: str
@@ -149,6 +151,7 @@ class Stage:
     identity: str = ""
     table_output: TableOutput = TableOutput.ROWS
     seeks: int = 0
+    load_balancing: LoadBalancing | None = None
 
 
 class Order(Enum):
@@ -213,6 +216,8 @@ class Instance:
         boot_id: That sidecar's boot ID if the router knows it, or else an empty string.
         leaving: Whether its sidecar is draining.
         deserted: Whether its service is gone and has not been replaced yet.
+        zone: Its zone, or an empty string.
+        weight: Its relative capacity; 0 for a standby.
     """
 
     stage: str
@@ -224,6 +229,8 @@ class Instance:
     boot_id: str = ""
     leaving: bool = False
     deserted: bool = False
+    zone: str = ""
+    weight: int = 1
 
     @property
     def place(self) -> tuple[int, str, str, str]:

@@ -342,6 +342,7 @@ def _stage(
             disorder_ms=watermark.max_out_of_orderness_ms, idle_ms=watermark.idle_timeout_ms
         ),
         has_windows=has_windows,
+        load_balancing=stage.load_balancing,
     )
 
 
@@ -375,6 +376,8 @@ def _instance(item: table_pb2.StageInstance) -> routes.Instance:
         boot_id=item.boot_id,
         leaving=item.leaving,
         deserted=item.deserted,
+        zone=item.zone,
+        weight=item.weight if item.HasField("weight") else 1,
     )
 
 

@@ -25,7 +25,7 @@ from conveyor_sdk.carrier.progress import CommitMark
 from conveyor_sidecar.core.account.statistics import Backlog
 from conveyor_sidecar.core.callbacks import Part
 from conveyor_sidecar.core.context import EngineContext
-from conveyor_sidecar.core.edges.balancing import least_loaded
+from conveyor_sidecar.core.edges.balancing import LaneBalancer
 from conveyor_sidecar.core.edges.edge_queue import EdgeQueue, EdgeQueues
 from conveyor_sidecar.core.edges.key_routing import PARKED, KeyRouting
 from conveyor_sidecar.core.edges.outliers import Outliers
@@ -97,6 +97,7 @@ class EdgeSender:
         self.ordered = edge.order is not Order.NONE
         """Whether the edge preserves record order. Fixed for the lifetime of the sender."""
         self.lanes: dict[int, LaneProducer] = {}
+        self.balancer = LaneBalancer(context, owner)
         self._context = context
         self._carrier = carrier
         self._owner = owner
@@ -161,6 +162,7 @@ class EdgeSender:
             if index not in self.lanes:
                 self._open(target)
         self._outliers.keep_only(self.lanes)
+        self._keys.weights = self.balancer.key_weights
         self._send_again(returned)
         self._context.touch(self._owner)
 
@@ -264,7 +266,7 @@ class EdgeSender:
         for lane in lanes.values():
             if lane.expired:
                 return None
-        found = least_loaded(lanes.values())
+        found = self.balancer.choose(lanes.values())
         if found is None or not found.retained:
             return found
         due = found.sent_ms + context.linger_ms(found.outstanding_records)
@@ -320,6 +322,8 @@ class EdgeSender:
             if self.ordered:
                 dead = sum([len(report.dead_letters) for report in done.reports])
                 records = self._keys.acknowledged(lane.target.index, records, dead)
+            elif tracked_frames:
+                self.balancer.acknowledged(lane)
             if records:
                 self._outliers.ended(lane.target.index, records, self._context.now_ms)
         if not tracked_frames:
@@ -392,6 +396,7 @@ class EdgeSender:
             self._context.budget.bytes -= len(tracked.frame.body)
         if self._linger is not None:
             self._linger.cancel()
+        self.balancer.close()
         if self._slow_policy is not None:
             self._slow_policy.close()
 
@@ -535,12 +540,12 @@ class EdgeSender:
         return parts
 
     def _choose(self, index: int, tracked: TrackedFrame) -> LaneProducer | None:
-        """Choose the lane for the head of a queue: the least loaded one that has credit."""
+        """Choose the lane for the head of a queue, or None if it must wait."""
         if index >= 0:
             lane = self.lanes.get(index)
             return None if lane is None or index in self._recalls or not lane.may_send else lane
         if not (tracked.tried or (len(self.lanes) > 1 and self._outliers.set_aside)):
-            return least_loaded(self.lanes.values())
+            return self.balancer.choose(self.lanes.values())
         # A record on trial waits for a lane that is being opened, rather than using up its
         # attempts.
         waits = self.ordered
@@ -549,7 +554,9 @@ class EdgeSender:
         }
         usable = {n: lane for n, lane in ready.items() if self._outliers.may_have(n, ready)}
         chosen = [number for number in usable if number not in tracked.tried] or usable
-        return least_loaded([usable[number] for number in chosen if number not in self._recalls])
+        return self.balancer.choose(
+            [usable[number] for number in chosen if number not in self._recalls]
+        )
 
     def _probe(self) -> None:
         """Send one record to an ejected instance if its probe is due."""
@@ -563,7 +570,7 @@ class EdgeSender:
         options = self._context.options
         if (
             (not lane.retained and not self._context.saves_turns(queue.records))
-            or queue.records >= lane.frame_records(options.frame_records)
+            or queue.records >= lane.frame_records(self.balancer.frame_records)
             or queue.bytes >= options.frame_bytes
         ):
             return True
@@ -582,7 +589,7 @@ class EdgeSender:
         options = self._context.options
         tracked_frames: list[TrackedFrame] = []
         records = size = 0
-        records_max = records_max or lane.frame_records(options.frame_records)
+        records_max = records_max or lane.frame_records(self.balancer.frame_records)
         if queue.tracked_frames[0].frame.count > records_max:
             queue.cut_first(records_max)
         while queue.tracked_frames:
@@ -611,7 +618,10 @@ class EdgeSender:
             bundle.stable += [StableMark(origin, below) for origin, below in lane.stale.items()]
             lane.stale.clear()
             lane.marked_ms = now_ms
-        self._context.send_frame(link, lane.keep(merge_tracked(tracked_frames), now_ms).frame)
+        frame = lane.keep(merge_tracked(tracked_frames), now_ms).frame
+        self._context.send_frame(link, frame)
+        if len(self.lanes) > 1 and not self.ordered:
+            self.balancer.sent(lane, frame)
 
     def _forget(self, tracked: TrackedFrame) -> None:
         self._context.budget.bytes -= len(tracked.frame.body)

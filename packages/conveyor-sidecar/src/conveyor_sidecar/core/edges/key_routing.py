@@ -16,9 +16,10 @@ holds a key back until its records in flight elsewhere are acknowledged.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 
 from conveyor_sdk.carrier.frame import Frame
+from conveyor_sidecar.core.edges.key_owners import key_owner
 from conveyor_sidecar.core.edges.order import KEY_GROUPS, by_instance
 from conveyor_sidecar.core.edges.outliers import Outliers
 from conveyor_sidecar.core.lanes.ack_tracking import PendingAck, TrackedFrame
@@ -59,10 +60,14 @@ class KeyRouting:
     Attributes:
         is_active: Whether a trial is in flight or an instance is ejected, so that routes may change
             at any time.
+        weights: The weights for `key_owner`, which take effect in `refresh`.
     """
 
     def __init__(self, outliers: Outliers, on_ejected: Callable[[int, str], None]) -> None:
         self.is_active = False
+        self.weights: Mapping[int, int] | None = None
+        self._weights = self.weights
+        self._home = self._fallback = key_owner((), None)
         self._outliers = outliers
         self._on_ejected = on_ejected
         self._indexes: list[int] = []
@@ -78,7 +83,7 @@ class KeyRouting:
 
     def places(self, frame: Frame) -> dict[int, list[int]]:
         """Return the indexes of a frame's records, by the instance that gets them."""
-        if not (self._trials or self._ejected):
+        if not (self._trials or self._ejected) and self._weights is None:
             return by_instance(frame, self._indexes)
         places: defaultdict[int, list[int]] = defaultdict(list)
         for place, turn in enumerate(frame.key_hashes or ()):
@@ -103,10 +108,12 @@ class KeyRouting:
         self.is_active = bool(self._trials or ejected)
         if ejected.issuperset(indexes):
             ejected.clear()
-        if (indexes, ejected) == (self._indexes, self._ejected):
+        if (indexes, ejected, self.weights) == (self._indexes, self._ejected, self._weights):
             return changed
-        self._indexes, self._ejected = indexes, ejected
+        self._indexes, self._ejected, self._weights = indexes, ejected, self.weights
         self._healthy = [index for index in indexes if index not in ejected]
+        self._home = key_owner(indexes, self._weights)
+        self._fallback = key_owner(self._healthy, self._weights)
         self._probes.clear()
         return True
 
@@ -158,15 +165,14 @@ class KeyRouting:
                     return True
         return False
 
-    def _home(self, turn: int) -> int:
-        return self._indexes[turn % KEY_GROUPS % len(self._indexes)]
-
     def _route(self, turn: int) -> int:
         if turn in self._trials:
             return PARKED
         home = self._home(turn)
         if home not in self._ejected or self._probes.get(home) == turn:
             return home
+        if self._weights is not None:
+            return self._fallback(turn)
         return self._healthy[turn % KEY_GROUPS // len(self._indexes) % len(self._healthy)]
 
     def _try_elsewhere(self, tracked: TrackedFrame, turn: int, instance: int, reason: str) -> None:

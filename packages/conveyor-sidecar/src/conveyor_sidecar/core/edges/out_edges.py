@@ -15,6 +15,7 @@ from typing import Protocol
 from conveyor_sdk.carrier.edge_selection import select_for_edges
 from conveyor_sdk.carrier.frame import Frame
 from conveyor_sdk.carrier.lineage import Origin
+from conveyor_sdk.carrier.policy_report import PolicyReport
 from conveyor_sdk.carrier.progress import CommitMark
 from conveyor_sidecar.core.account.statistics import Backlog
 from conveyor_sidecar.core.context import EngineContext
@@ -110,6 +111,7 @@ class OutEdges:
                 )
             sender.edge = edge
             sender.go_on_in(pipeline.version)
+            sender.balancer.update(pipeline, edge, self._owner.key)
             sender.update(pipeline.instances_of(edge.consumer))
             self._senders.append(sender)
         self.consumers = frozenset(edge.consumer for edge in edges)
@@ -138,6 +140,10 @@ class OutEdges:
         for sender in self._senders:
             place = self._owner.key.pipeline, sender.edge.name
             sender.count_into(backlogs.setdefault(place, Backlog()))
+
+    def policy_reports(self) -> list[PolicyReport]:
+        """Return the state of the edges' routing policies."""
+        return [report for one in self._senders for report in one.balancer.reports(one.edge)]
 
     def held(self) -> Iterator[tuple[str, str, Ids]]:
         """Yield the state, the consumer and the IDs of the unacknowledged records."""

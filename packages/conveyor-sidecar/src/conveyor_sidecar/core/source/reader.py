@@ -180,6 +180,7 @@ class Reader:
         if self._backlogs:
             found.source_backlog = sum(self._backlogs.values())
         found.refused = self._letters.refused(self.key)
+        found.policies += self.out_edges.policy_reports()
         is_new = self._context.now_ms < self._assigned_ms + _CONNECT_MS
         found.deserted = int(self.service is None and bool(self.partitions) and not is_new)
         if self._reopen is not None:

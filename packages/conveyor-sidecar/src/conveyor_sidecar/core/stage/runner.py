@@ -163,6 +163,7 @@ class Runner:
         found.call_since_ms = self.calls.since_ms
         found.stalled_since_ms = self.calls.stalled_since_ms
         found.refused = self._letters.refused(self.key)
+        found.policies += self.out_edges.policy_reports()
         found.deserted = int(self.service is None and found.records > 0)
         if self.service is not None and self.calls.holds_tables_for(self.service):
             found.problem = WAITS_FOR_TABLES
