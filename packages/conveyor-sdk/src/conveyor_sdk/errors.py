@@ -46,12 +46,19 @@ class Busy(Outcome):
     Args:
         reason: A human-readable explanation.
         after: The minimum delay in seconds. If None, the stage's retry policy decides.
+        pause: Also hold back all other records of the stage, on every instance, for `after` seconds
+            (by default one). Use it for an API's `Retry-After`. It has no effect in a source.
     """
 
-    def __init__(self, reason: str = "", *, after: float | None = None) -> None:
+    pause = False
+
+    def __init__(
+        self, reason: str = "", *, after: float | None = None, pause: bool = False
+    ) -> None:
         super().__init__(reason)
         self.reason = reason
-        self.after = _seconds(after)
+        self.after = 1.0 if pause and after is None else _seconds(after)
+        self.pause = pause
 
 
 class Partial(Outcome):

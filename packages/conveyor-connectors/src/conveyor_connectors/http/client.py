@@ -128,7 +128,7 @@ class Client:
             Busy: The server is unreachable or not allowed, or has asked for a pause.
         """
         if (left_s := self._paused_until - time.monotonic()) > 0:
-            raise Busy(self._pause_reason, after=left_s)
+            raise Busy(self._pause_reason, after=left_s, pause=True)
         for _ in range(REDIRECTS_MAX + 1):
             response = await self._authenticated(method, url, body, headers or {})
             if response.status >= 400 and response.retry_after:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Sequence
+from http import HTTPStatus
 from typing import TYPE_CHECKING
 
 from conveyor_connectors.http.bodies import compact
@@ -46,7 +47,10 @@ class Sender:
                 advice = "; check auth" if response.status in (401, 403) else ""
                 if response.location:
                     advice = "; it redirects, so set url to the new location"
-                raise Busy(response.summary + advice, after=response.retry_after)
+                pause = (
+                    bool(response.retry_after) or response.status == HTTPStatus.TOO_MANY_REQUESTS
+                )
+                raise Busy(response.summary + advice, after=response.retry_after, pause=pause)
             case "retry":
                 raise Retry(response.summary, after=response.retry_after)
             case "reject":

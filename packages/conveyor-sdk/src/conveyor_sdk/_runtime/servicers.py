@@ -10,8 +10,8 @@ import asyncio
 import importlib.metadata
 import logging
 import secrets
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence
-from functools import partial
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from functools import lru_cache, partial
 from typing import Any, TypeVar
 
 import grpc
@@ -40,6 +40,7 @@ from conveyor_sdk.handlers.calls.call_time import CallTime, halved
 from conveyor_sdk.handlers.calls.called_service import CalledService, MalformedCall
 from conveyor_sdk.handlers.calls.failures import handler_errors, kind_of, valid_text
 from conveyor_sdk.handlers.calls.record_requests import SinkRequest, TransformRequest
+from conveyor_sdk.handlers.calls.stage_pause import StagePause, current_pause
 from conveyor_sdk.handlers.definition import Service
 from conveyor_sdk.handlers.lookups import Lookup
 from conveyor_sdk.handlers.push_source import Pushing, PushSource
@@ -61,6 +62,7 @@ from conveyor_sdk.wire import (
 
 STREAMED_CALLS_MAX = 64
 """The maximum number of calls on one stream that are running or queued."""
+_STAGES_MAX = 4_096
 SHUTTING_DOWN = "the service is shutting down"
 DESCRIBED_IN_S = 0.25
 """The time limit for describing a service. A sidecar's scan waits half a second in total."""
@@ -89,6 +91,7 @@ class Handlers:
         self.workers = workers
         self.stopping = asyncio.Event()
         self._late = LateResponses()
+        self._pause_of = lru_cache(_STAGES_MAX)(lambda *_stage: StagePause())
 
     def find(self, kind: type[S], call: record_pb2.Call) -> S:
         """Return the service that a call addresses.
@@ -131,7 +134,8 @@ class Handlers:
             request.lineage = context.lineage()
         timeout = request.call.timeout
         timeout_s = timeout.seconds + timeout.nanos / 1e9
-        time = CallTime(timeout_s, self.stopping.is_set, size_of(request))
+        pause = self._pause_of(service.name, request.call.pipeline, request.call.stage)
+        time = CallTime(timeout_s, self.stopping.is_set, size_of(request), pause)
         parts = parts_of(service, request)
         lineages = partial(_lineages, request, context)
         answers = [self._handled(service, part, lineages, traceparent, time) for part in parts]
@@ -154,8 +158,11 @@ class Handlers:
         request = part.request
         caller = (request.call.pipeline, request.call.stage)
 
-        def answer(asked: Any) -> Coroutine[Any, Any, bytes]:
-            return service.answer(asked, traceparent, time)
+        async def answer(asked: Any) -> bytes:
+            if time.pause.outcome() and size_of(asked):
+                return untouched(asked, time)
+            current_pause.set(time.pause)
+            return await service.answer(asked, traceparent, time)
 
         try:
             if service.on_loop or isinstance(service, Lookup):

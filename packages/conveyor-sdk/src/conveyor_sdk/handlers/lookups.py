@@ -9,7 +9,7 @@ from typing import Any, overload
 from conveyor_sdk.errors import CodecError
 from conveyor_sdk.handlers.calls.call_time import NO_LIMIT, CallTime
 from conveyor_sdk.handlers.calls.called_service import Arguments, CalledService, Limits
-from conveyor_sdk.handlers.calls.failures import failures, handler_errors, unreadable
+from conveyor_sdk.handlers.calls.failures import begin_pause, failures, handler_errors, unreadable
 from conveyor_sdk.handlers.definition import Input, Options, Shape, parameters
 from conveyor_sdk.values.codec import decode_bytes, decode_json, decode_text, encode
 from conveyor_sdk.values.json_forms import is_null
@@ -67,6 +67,7 @@ class Lookup(CalledService):
                 try:
                     found[index] = _headers(await self._called(value, arguments))
                 except handler_errors() as error:
+                    begin_pause(error)
                     errors[index] = error
         answer = lookup_pb2.LookupResponse(failures=failures(errors))
         for index in range(len(request.keys)):

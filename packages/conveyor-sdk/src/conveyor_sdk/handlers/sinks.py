@@ -15,7 +15,7 @@ from conveyor_sdk.handlers.calls.called_service import (
     Values,
     read_values,
 )
-from conveyor_sdk.handlers.calls.failures import failures, handler_errors, meant
+from conveyor_sdk.handlers.calls.failures import begin_pause, failures, handler_errors, meant
 from conveyor_sdk.handlers.calls.record_requests import SinkRequest
 from conveyor_sdk.handlers.definition import Options, Shape, shape_of
 from conveyor_sdk.handlers.sink_end import Call, SinkEnd
@@ -134,6 +134,7 @@ class Sink(CalledService):
             try:
                 await write(value, (index,))
             except handler_errors() as error:
+                begin_pause(error)
                 values.errors[index] = error
                 if turns and not isinstance(meant(error), Reject):
                     held.add(turns[index])

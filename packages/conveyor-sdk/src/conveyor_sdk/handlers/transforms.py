@@ -30,6 +30,7 @@ from conveyor_sdk.handlers.calls.called_service import (
 from conveyor_sdk.handlers.calls.failures import (
     ANSWER_BYTES_MAX,
     answer_full,
+    begin_pause,
     failures,
     handler_errors,
     meant,
@@ -321,6 +322,7 @@ class Transform(CalledService):
             except handler_errors() as error:
                 if yields:
                     outputs.undo()
+                begin_pause(error)
                 errors[index] = error
         return errors
 

@@ -99,6 +99,7 @@ class LaneMessage(_message.Message):
     COMMIT_MARKS_FIELD_NUMBER: _builtins.int
     BARRIERS_FIELD_NUMBER: _builtins.int
     BARRIERS_PASSED_FIELD_NUMBER: _builtins.int
+    PAUSES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def hello(self) -> Global___Hello:
         """From the producer: first on the stream, and whenever it adds lanes."""
@@ -159,6 +160,10 @@ class LaneMessage(_message.Message):
     def barriers_passed(self) -> _containers.RepeatedCompositeFieldContainer[Global___MarkBarrier]:
         """From the consumer, one per barrier."""
 
+    @_builtins.property
+    def pauses(self) -> _containers.RepeatedCompositeFieldContainer[Global___LanePause]:
+        """From either side. Processed before `data`."""
+
     def __init__(
         self,
         *,
@@ -177,14 +182,46 @@ class LaneMessage(_message.Message):
         commit_marks: _abc.Iterable[Global___LaneCommitMark] | None = ...,
         barriers: _abc.Iterable[Global___MarkBarrier] | None = ...,
         barriers_passed: _abc.Iterable[Global___MarkBarrier] | None = ...,
+        pauses: _abc.Iterable[Global___LanePause] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello", "hello_ack", b"hello_ack"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accounts", b"accounts", "barriers", b"barriers", "barriers_passed", b"barriers_passed", "commit_marks", b"commit_marks", "credits", b"credits", "data", b"data", "done", b"done", "ends", b"ends", "fenced", b"fenced", "hello", b"hello", "hello_ack", b"hello_ack", "nacks", b"nacks", "stable", b"stable", "taken", b"taken", "watermarks", b"watermarks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accounts", b"accounts", "barriers", b"barriers", "barriers_passed", b"barriers_passed", "commit_marks", b"commit_marks", "credits", b"credits", "data", b"data", "done", b"done", "ends", b"ends", "fenced", b"fenced", "hello", b"hello", "hello_ack", b"hello_ack", "nacks", b"nacks", "pauses", b"pauses", "stable", b"stable", "taken", b"taken", "watermarks", b"watermarks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___LaneMessage: _TypeAlias = LaneMessage  # noqa: Y015
+
+@_typing.final
+class LanePause(_message.Message):
+    """Pauses the consumer's stage. A producer relays it to all instances of that stage."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LANE_FIELD_NUMBER: _builtins.int
+    DURATION_MS_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    IS_RELAYED_FIELD_NUMBER: _builtins.int
+    lane: _builtins.int
+    duration_ms: _builtins.int
+    reason: _builtins.str
+    is_relayed: _builtins.bool
+    """It comes from the producer."""
+    def __init__(
+        self,
+        *,
+        lane: _builtins.int = ...,
+        duration_ms: _builtins.int = ...,
+        reason: _builtins.str = ...,
+        is_relayed: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["duration_ms", b"duration_ms", "is_relayed", b"is_relayed", "lane", b"lane", "reason", b"reason"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LanePause: _TypeAlias = LanePause  # noqa: Y015
 
 @_typing.final
 class Hello(_message.Message):

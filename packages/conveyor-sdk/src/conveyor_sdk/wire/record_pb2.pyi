@@ -278,6 +278,7 @@ class Failure(_message.Message):
     RETRY_AFTER_FIELD_NUMBER: _builtins.int
     SHARED_FIELD_NUMBER: _builtins.int
     ROWS_FIELD_NUMBER: _builtins.int
+    PAUSES_STAGE_FIELD_NUMBER: _builtins.int
     index: _builtins.int
     """The index of the failed record in the request."""
     kind: Global___FailureKind.ValueType
@@ -288,6 +289,8 @@ class Failure(_message.Message):
     """With RETRY: several records failed together and the cause is unknown. The sidecar redelivers
     them in ever smaller batches so that the good records succeed.
     """
+    pauses_stage: _builtins.bool
+    """With BUSY: call no instance of the stage until `retry_after` has passed."""
     @_builtins.property
     def retry_after(self) -> _duration_pb2.Duration: ...
     @_builtins.property
@@ -304,10 +307,11 @@ class Failure(_message.Message):
         retry_after: _duration_pb2.Duration | None = ...,
         shared: _builtins.bool = ...,
         rows: _abc.Iterable[_tables_pb2.RowFailure] | None = ...,
+        pauses_stage: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["retry_after", b"retry_after"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["detail", b"detail", "index", b"index", "kind", b"kind", "reason", b"reason", "retry_after", b"retry_after", "rows", b"rows", "shared", b"shared"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["detail", b"detail", "index", b"index", "kind", b"kind", "pauses_stage", b"pauses_stage", "reason", b"reason", "retry_after", b"retry_after", "rows", b"rows", "shared", b"shared"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

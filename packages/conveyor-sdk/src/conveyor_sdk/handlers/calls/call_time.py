@@ -17,6 +17,7 @@ from collections.abc import Callable
 from conveyor_sdk.carrier.requests import OVERTIME
 from conveyor_sdk.errors import Busy, Outcome
 from conveyor_sdk.handlers.calls.failures import NotBegun
+from conveyor_sdk.handlers.calls.stage_pause import StagePause
 
 SHARE = 0.5
 """The fraction of the timeout in which records are started. The rest is for the last one to
@@ -31,6 +32,7 @@ class CallTime:
         timeout_s: The time limit for one record, or 0 if the sidecar did not send one.
         stopping: Returns whether the process is shutting down.
         records: The number of records in the call.
+        pause: The pause of the calling stage.
     """
 
     def __init__(
@@ -38,7 +40,9 @@ class CallTime:
         timeout_s: float = 0.0,
         stopping: Callable[[], bool] = lambda: False,
         records: int = 1,
+        pause: StagePause | None = None,
     ) -> None:
+        self.pause = pause or StagePause()
         self._timeout_s = timeout_s
         self._stopping = stopping
         self._until: float | None = None
@@ -64,6 +68,8 @@ class CallTime:
     @property
     def over(self) -> bool:
         """Whether no further record should be started."""
+        if self.pause.until and time.monotonic() < self.pause.until:
+            return True
         return self._stopping() or (self._until is not None and time.monotonic() >= self._until)
 
     def turn_s(self) -> float | None:
@@ -79,6 +85,8 @@ class CallTime:
 
     def given_back(self) -> Outcome:
         """Return the outcome of a record that was not started."""
+        if paused := self.pause.outcome():
+            return paused
         # A sidecar that sends no timeout does not understand `NotBegun` either.
         return NotBegun() if self._timeout_s else Busy("the service is shutting down", after=0)
 

@@ -14,6 +14,7 @@ from datetime import timedelta
 
 from conveyor_sdk.carrier import RECORD_BYTES_MAX
 from conveyor_sdk.errors import Busy, CodecError, Outcome, Reject, Retry, text_of
+from conveyor_sdk.handlers.calls.stage_pause import StillPaused, current_pause
 from conveyor_sdk.process.cancellation import cancellations
 from conveyor_sdk.process.redaction import redacted
 from conveyor_sdk.wire import record_pb2
@@ -135,6 +136,17 @@ def _kind(outcome: Reject | Busy | Retry) -> record_pb2.FailureKind.ValueType:
     return record_pb2.FAILURE_KIND_RETRY
 
 
+def begin_pause(error: BaseException) -> bool:
+    """Return whether an exception pauses the stage, and if so, pause it in this process."""
+    busy = meant(error)
+    if not (isinstance(busy, Busy) and busy.pause):
+        return False
+    if (pause := current_pause.get()) is not None and not isinstance(busy, StillPaused):
+        _, reason, after = kind_of(busy)
+        pause.extend(after or 0, reason)
+    return True
+
+
 def failure(
     index: int, error: BaseException, detail_chars: int, *, alone: bool = True
 ) -> record_pb2.Failure:
@@ -165,6 +177,7 @@ def failure(
         message.detail = valid_text("".join(traceback.format_exception(error)))[-detail_chars:]
     if after is not None:
         message.retry_after.FromTimedelta(timedelta(seconds=after))
+        message.pauses_stage = begin_pause(error)
     return message
 
 
