@@ -117,6 +117,15 @@ class Links:
         assert link is not None
         return link
 
+    def connected(self) -> list[tuple[str, LaneProducer]]:
+        """Return the lanes whose links are up, each with its link."""
+        return [
+            (link, lane)
+            for link, peer in self._by_link.items()
+            if peer.up
+            for lane, _ in peer.lanes.values()
+        ]
+
     def statistics(self) -> list[LaneStatistics]:
         """Return the state of every outgoing lane."""
         lanes = [entry for peer in self._peers.values() for entry in peer.lanes.values()]
