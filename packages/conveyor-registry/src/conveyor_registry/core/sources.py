@@ -25,6 +25,7 @@ from conveyor_registry.core.assignors import assign, even_shares
 from conveyor_registry.core.entries import lists
 from conveyor_registry.core.handover import HandOver
 from conveyor_registry.core.matching import Candidate
+from conveyor_registry.core.rebalancing import RebalanceGate
 from conveyor_registry.core.zones import readers_in_zone, weights_of
 from conveyor_registry.model.load_balancing import LoadBalancing
 
@@ -94,13 +95,22 @@ class SourcePartitions:
         for some in lists(seeks):
             yield RouterCommand.SeekPartitions(**self._of, partitions=some)
 
-    def commands(self, chosen: Chosen, *, ready: bool) -> Iterator[SingleCommand]:
+    def commands(
+        self, chosen: Chosen, *, ready: bool, gate: RebalanceGate | None = None
+    ) -> Iterator[SingleCommand]:
         """Yield the commands that assign the partitions. New ones are added only if `ready`."""
         offers = Offers(chosen)
         everybody = frozenset(chosen) if offers.are_just(self._names) else None
         """Set in the common case that all instances offer exactly the known partitions."""
         fresh = {} if everybody else self._fresh(offers)
         wanted = self._wanted(chosen, offers, fresh, ready=ready)
+        if gate is not None and ready:
+            registered_ms = [one.service.registered_ms for one in chosen.values()]
+            if not self._rows and gate.defers_start(len(fresh), registered_ms):
+                return
+            revoked_ms = {row.revoked_ms for row in self._rows if row.revoked_ms is not None}
+            for place in gate.deferred(self._optional_moves(chosen, offers, wanted), revoked_ms):
+                wanted[place] = self._rows[place].index
         bounded = {who: all(chosen[one].service.bounded for one in who) for who in offers.groups}
         revoked, slots = [], []
         for row, index in self._unsettled(chosen, wanted, set(bounded.values())):
@@ -123,6 +133,20 @@ class SourcePartitions:
             yield RouterCommand.AssignSourcePartitions(**self._of, partitions=given)
         for taken in lists(revoked):
             yield RouterCommand.RevokeSourcePartitions(**self._of, partitions=taken)
+
+    def _optional_moves(
+        self, chosen: Chosen, offers: Offers, wanted: Sequence[int | None]
+    ) -> dict[int, int]:
+        """Return the partitions that could stay, each with its next owner's registration time."""
+        return {
+            place: chosen[index].service.registered_ms
+            for place, (row, index) in enumerate(zip(self._rows, wanted, strict=False))
+            if index is not None
+            and index != row.index
+            and row.revoked_ms is None
+            and row.index in offers.by_name.get(row.partition, ())
+            and self._reads(row, row.index, chosen[row.index])
+        }
 
     def _fresh(self, offers: Offers) -> Mapping[str, frozenset[int]]:
         """Return the offered partitions that are not yet recorded, with their eligible
