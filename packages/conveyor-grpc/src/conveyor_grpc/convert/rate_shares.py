@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from conveyor_grpc.wire import rate_limits_pb2 as wire
-from conveyor_sdk.carrier.rate_shares import SLOTS, Grant, Usage
+from conveyor_registry.model.rate_shares import SLOTS, Grant, Usage
 
 _MASK_BYTES = SLOTS // 8
 _DEMAND_MAX = 1e12

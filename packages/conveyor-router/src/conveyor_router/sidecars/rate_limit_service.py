@@ -15,9 +15,9 @@ from conveyor_raft.router import PipelinePhase, RouterState
 from conveyor_registry import model, parsed_pipeline
 from conveyor_registry.core.rate_allocator import ROUND_MS, RateAllocator
 from conveyor_registry.model.rate_limit import limit_key
+from conveyor_registry.model.rate_shares import Grant, Usage
 from conveyor_router.control_plane import ControlPlane
 from conveyor_router.identity.visibility import require_sidecar
-from conveyor_sdk.carrier.rate_shares import Grant, Usage
 
 _RUNNING = (PipelinePhase.RUNNING, PipelinePhase.DRAINING)
 _PROMPT_SIDECARS_MAX = 50

@@ -12,7 +12,7 @@ from conveyor_grpc.convert.rate_shares import grant_of, usage_message
 from conveyor_grpc.errors import ControlError
 from conveyor_grpc.wire import rate_limits_pb2 as wire
 from conveyor_grpc.wire.rate_limits_pb2_grpc import RateLimitsStub
-from conveyor_sdk.carrier.rate_shares import Usage
+from conveyor_registry.model.rate_shares import Usage
 from conveyor_sidecar.cluster_client.registration import SidecarIdentity
 from conveyor_sidecar.core.events import SharesGranted
 

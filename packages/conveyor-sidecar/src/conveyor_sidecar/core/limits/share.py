@@ -1,6 +1,6 @@
 """A sidecar's share of one rate limit, and the permits that its slots yield.
 
-See `conveyor_sdk.carrier.rate_shares` for the slots. Unused permits expire quickly, so that an idle
+See `conveyor_registry.model.rate_shares` for the slots. Unused permits expire quickly, so that an idle
 period is not followed by a burst.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from collections import deque
 
-from conveyor_sdk.carrier.rate_shares import SLOTS, Grant, Usage, owns
+from conveyor_registry.model.rate_shares import SLOTS, Grant, Usage, owns
 
 KEEP_MS = 100
 """How long a permit stays valid, unless the service's calls take longer."""

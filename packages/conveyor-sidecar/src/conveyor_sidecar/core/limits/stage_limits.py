@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from functools import partial
 
-from conveyor_sdk.carrier.rate_shares import Usage
+from conveyor_registry.model.rate_shares import Usage
 from conveyor_sidecar.core.context import FORMER_MAX, EngineContext
 from conveyor_sidecar.core.effects import RenewShares
 from conveyor_sidecar.core.events import CallFinished, SharesGranted
