@@ -32,11 +32,12 @@ class LoadSample:
         duration_ms: The length of the period.
         replicas: The number of replicas.
         utilization: The mean fraction of the time for which their handlers were busy.
-        rate: The records per second that the stage received.
+        rate: The records per second that the stage completed.
         backlog: The records that wait for the stage.
         is_saturated: Whether upstream stages wait for its credit.
         is_backpressured: Whether it waits for the credit of a downstream stage.
         held_by: What else limits its throughput regardless of the number of replicas.
+        busiest: The highest utilization of a replica, if ordering ties records to replicas.
     """
 
     duration_ms: int
@@ -47,6 +48,17 @@ class LoadSample:
     is_saturated: bool = False
     is_backpressured: bool = False
     held_by: str = ""
+    busiest: float = 0
+
+    @property
+    def backlog_s(self) -> float:
+        """The time that the backlog takes to process. The rate is 0 during a long call."""
+        return self.backlog / max(self.rate, 1_000 / self.duration_ms)
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether records arrive faster than the stage processes them."""
+        return self.is_saturated or self.backlog_s >= BEHIND_S
 
 
 class Autoscaler:
@@ -80,16 +92,14 @@ class Autoscaler:
 
     def _decide(self, load: LoadSample) -> int:
         policy, desired = self.policy, self.desired or load.replicas
-        # With a backlog and no input, the stage is working through a large batch.
-        backlog_s = load.backlog / max(load.rate, 1_000 / load.duration_ms)
-        work = load.replicas * load.utilization * (1 + backlog_s * 1_000 / policy.catch_up_ms)
+        busy = load.replicas * max(load.utilization, load.busiest)
+        work = busy * (1 + load.backlog_s * 1_000 / policy.catch_up_ms)
         needed = ceil(work / policy.utilization)
-        is_behind = load.is_saturated or backlog_s >= BEHIND_S
-        grows = is_behind and not load.held_by and load.utilization >= policy.utilization
+        grows = load.is_behind and not load.held_by and load.utilization >= policy.utilization
         self.is_capped = grows and needed > policy.max and load.replicas >= policy.max
         if grows:
             desired = max(desired, min(needed, STEP * load.replicas))
-        elif needed < desired and not is_behind and not load.held_by:
+        elif needed < desired and not load.is_behind and not load.held_by:
             self._surplus_ms += load.duration_ms
             self._surplus_peak = max(self._surplus_peak, needed)
             if self._surplus_ms < policy.scale_down_after_ms:
@@ -116,4 +126,5 @@ def _summary(window: list[LoadSample]) -> LoadSample:
         backlog=window[-1].backlog,
         is_saturated=mean(lambda one: one.is_saturated) >= _MOSTLY,
         held_by=held_by,
+        busiest=mean(lambda one: one.busiest),
     )

@@ -18,7 +18,7 @@ from conveyor_registry.core.autoscaler import Autoscaler
 from conveyor_registry.model import DocumentRefused
 from conveyor_router.control_plane import ControlPlane
 from conveyor_router.operators.pipeline_status import PipelineStatuses
-from conveyor_router.sidecars.stage_load import LoadSampler, LoadUnknown
+from conveyor_router.sidecars.stage_load import LoadSampler, LoadUnknownError
 from conveyor_sdk.carrier.policy_report import Impact, PolicyReport
 
 POLICY = "autoscale"
@@ -75,7 +75,7 @@ class Autoscaling:
                 if sample := scaled.sampler.sample(state, pipeline, status):
                     scaled.scaler.observe(sample)
                 scaled.unknown_because = ""
-            except LoadUnknown as reason:
+            except LoadUnknownError as reason:
                 scaled.unknown_because = str(reason)
             yield stage.stage, scaled
 
@@ -103,6 +103,9 @@ def _report(scaler: Autoscaler, unknown_because: str) -> PolicyReport:
     elif scaler.is_capped:
         state, message = "capped", f"is falling behind at its maximum of {replicas}"
         impact, remedy = Impact.WARNING, "raise `autoscale.max`, and `parallelism` if it is lower"
+    elif load.is_behind and load.utilization < scaler.policy.utilization:
+        state = "underused"
+        message = f"stays at {replicas}: it is behind, but only {load.utilization:.0%} busy"
     else:
         state = "steady" if desired == load.replicas else "scaling"
         message = f"wants {replicas} and has {load.replicas}, {load.utilization:.0%} busy"

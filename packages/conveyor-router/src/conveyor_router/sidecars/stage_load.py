@@ -13,14 +13,14 @@ from conveyor_operations.overview.why import is_stuck
 from conveyor_raft.router import RouterState
 from conveyor_registry.core.autoscaler import LoadSample
 from conveyor_registry.model import Pipeline
-from conveyor_registry.model.policies import Slow
+from conveyor_registry.model.policies import Order, Slow
 from conveyor_router.sidecars.counters import CountersBook
 
 RETRIED_SHARE = 0.5
-"""With this many retries for each record received, a service is failing rather than overloaded."""
+"""With this many retries for each record completed, a service is failing rather than overloaded."""
 
 
-class LoadUnknown(Exception):
+class LoadUnknownError(Exception):
     """A stage's load cannot be measured now. The message says why."""
 
 
@@ -29,7 +29,7 @@ class _Reading(NamedTuple):
 
     at_ms: int
     busy_ms: int
-    received: int
+    completed: int
     retried: int
 
 
@@ -55,7 +55,7 @@ class LoadSampler:
         """Return the load since the last sample, or None until every sidecar has reported again.
 
         Raises:
-            LoadUnknown: Figures are missing. The next sample will not span this gap.
+            LoadUnknownError: Figures are missing. The next sample will not span this gap.
         """
         previous, self._previous = self._previous, {}
         self._previous, services = self._read(state, status)
@@ -77,17 +77,19 @@ class LoadSampler:
         stage = next(one for one in status.stages if one.stage == self._stage_id)
         starved = {o.edge for o in status.edges if o.lanes_starved or o.lanes_open < o.lanes}
         waiting = [edge for edge in pipeline.edges if edge.id in starved]
+        orders = {edge.order for edge in pipeline.edges if edge.to_stage == stage.stage}
         return LoadSample(
             duration_ms=total.at_ms // len(changes),
             replicas=len(busy),
             utilization=fmean(min(1, share) for share in busy.values()),
-            rate=sum(change.received * 1_000 / change.at_ms for change in changes.values()),
+            rate=sum(change.completed * 1_000 / change.at_ms for change in changes.values()),
             backlog=_backlog(pipeline, status, stage),
             is_saturated=any(edge.to_stage == stage.stage for edge in waiting),
             is_backpressured=any(
                 edge.from_stage == stage.stage and edge.slow is Slow.BLOCK for edge in waiting
             ),
             held_by=_held_by(stage, total),
+            busiest=0 if orders == {Order.NONE} else min(1, max(busy.values())),
         )
 
     def _read(
@@ -95,9 +97,9 @@ class LoadSampler:
     ) -> tuple[dict[_Process, _Reading], dict[str, set[str]]]:
         """Return the latest readings, and the addresses of each replica's services."""
         if status.summary.phase != "Running":
-            raise LoadUnknown("the pipeline is not running")
+            raise LoadUnknownError("the pipeline is not running")
         if unknown_stages(status):
-            raise LoadUnknown("a sidecar of the pipeline is not reporting")
+            raise LoadUnknownError("a sidecar of the pipeline is not reporting")
         readings: dict[_Process, _Reading] = {}
         services: defaultdict[str, set[str]] = defaultdict(set)
         for row in state.instances_of(status.pipeline):
@@ -106,23 +108,27 @@ class LoadSampler:
             report = self._counters.report(row.sidecar_id)
             found = self._counters.at(row.sidecar_id, status.pipeline, row.stage)
             if report is None or found is None:
-                raise LoadUnknown(f"sidecar {row.sidecar_id} has not reported on the stage yet")
+                raise LoadUnknownError(
+                    f"sidecar {row.sidecar_id} has not reported on the stage yet"
+                )
             if not found.HasField("busy_ms"):
-                raise LoadUnknown(f"sidecar {row.sidecar_id} must be upgraded to 0.3.0 or later")
+                raise LoadUnknownError(
+                    f"sidecar {row.sidecar_id} must be upgraded to 0.3.0 or later"
+                )
             replica = sidecar.worker_of or row.sidecar_id
             services[replica].add(row.endpoint)
             readings[_Process(replica, row.sidecar_id, report.boot_id)] = _Reading(
-                report.heard_ms, found.busy_ms, found.records_in, found.retried
+                report.heard_ms, found.busy_ms, found.settled, found.retried
             )
         if not readings:
-            raise LoadUnknown("the stage has no instance")
+            raise LoadUnknownError("the stage has no instance")
         return readings, services
 
 
 def _held_by(stage: StageStatus, change: _Reading) -> str:
     if policies := restraints(stage):
         return f"`{policies[0].policy}`"
-    is_failing = change.retried > RETRIED_SHARE * change.received or is_stuck(stage.total)
+    is_failing = change.retried > RETRIED_SHARE * change.completed or is_stuck(stage.total)
     return "a failing or busy service" if is_failing or stage.total.deserted else ""
 
 
