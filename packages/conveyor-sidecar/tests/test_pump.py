@@ -56,6 +56,7 @@ def test_every_effect_has_somebody_who_performs_it() -> None:
         quarantine=MagicMock(),
         completed=print,
         released=print,
+        renew_shares=print,
         drained=print,
     )
     own = {effects.SendLaneMessage, effects.CloseLink, effects.Note}

@@ -68,6 +68,7 @@ control.v1.ObjectStore/Delete - -
 control.v1.ObjectStore/List - -
 control.v1.ObjectStore/Read - -
 control.v1.ObjectStore/Watch - -
+control.v1.RateLimits/LeaseShares s s
 control.v1.RegistryService/Deregister sbofA soA
 control.v1.RegistryService/GetGroup AR AR
 control.v1.RegistryService/Heartbeat sbofA soA

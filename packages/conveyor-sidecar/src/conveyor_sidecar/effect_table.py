@@ -29,6 +29,7 @@ def effect_table(
     quarantine: QuarantineReporter,
     completed: Callable[[effects.PartitionCompleted], None],
     released: Callable[[effects.PartitionReleased | effects.InstanceReleased], None],
+    renew_shares: Callable[[effects.RenewShares], None],
     drained: Callable[[effects.Drained], None],
 ) -> Performers:
     """Build the table from the given components."""
@@ -60,5 +61,6 @@ def effect_table(
         effects.PartitionCompleted: completed,
         effects.PartitionReleased: released,
         effects.InstanceReleased: released,
+        effects.RenewShares: renew_shares,
         effects.Drained: drained,
     }

@@ -54,6 +54,7 @@ from conveyor_sidecar.cluster_client import (
 )
 from conveyor_sidecar.cluster_client.registration import engine_options, local_services
 from conveyor_sidecar.cluster_client.session import ClusterSession
+from conveyor_sidecar.cluster_client.share_leases import ShareLeases
 from conveyor_sidecar.cluster_client.vitals import TOLD_SETTINGS
 from conveyor_sidecar.connector_host import SERVICE as CHECKS_SERVICE
 from conveyor_sidecar.connector_host import ConnectorHostLink
@@ -203,6 +204,7 @@ class SidecarNode:
             tasks = [
                 *self._start_discovery(),
                 asyncio.create_task(self._session.run(), name="cluster session"),
+                asyncio.create_task(self._shares.run(), name="rate limits"),
             ]
             if security is not None:
                 anew = self._find_identity if self._identity.worker.number == 1 else None
@@ -401,6 +403,12 @@ class SidecarNode:
         stack.push_async_callback(self._committer.close)
         self._quarantine = QuarantineReporter(client)
         stack.push_async_callback(self._quarantine.close)
+        self._shares = ShareLeases(
+            channel,
+            self._identity,
+            lambda now_ms: () if self._engine is None else self._engine.limits.usages(now_ms),
+            self._post,
+        )
         self._registrar = Registrar(client, self._identity)
         self._session = ClusterSession(
             client,
@@ -598,6 +606,7 @@ class SidecarNode:
                 quarantine=self._quarantine,
                 completed=self._on_partition_completed,
                 released=lambda _: self._session.heartbeat_soon(),
+                renew_shares=lambda _: self._shares.renew_now(),
                 drained=lambda _: self._drained.set(),
             ),
             on_fatal=self._on_fatal,

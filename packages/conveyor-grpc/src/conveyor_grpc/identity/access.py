@@ -52,6 +52,7 @@ _SERVICES: Mapping[str, Mapping[str, frozenset[Role]]] = {
         "RelayRegistrations": _ROUTERS,
         "RelayHeartbeats": _ROUTERS,
     },
+    "conveyor.control.v1.RateLimits": {"LeaseShares": _SIDECARS},
     "conveyor.control.v1.History": {"CopyHistory": _ROUTERS},
     "conveyor.control.v1.CheckpointService": {
         "CommitPositions": _SIDECARS,

@@ -132,7 +132,13 @@ SERVICE_KEYS: Mapping[str, int] = {
 A router that cannot read the manifest would assign its stages to any service with that name.
 """
 
-STAGE_KEYS: Mapping[str, int] = {"renamedFrom": 3, "loadBalancing": 3, "match": CONNECTORS}
+STAGE_KEYS: Mapping[str, int] = {
+    "renamedFrom": 3,
+    "rateLimit": 3,
+    "rateLimitGroup": 3,
+    "loadBalancing": 3,
+    "match": CONNECTORS,
+}
 """The keys that were added to stages. A router does not run a manifest it cannot read."""
 
 PIPELINE_KEYS: Mapping[str, int] = {"checkpoints": 3}

@@ -43,6 +43,7 @@ from conveyor_registry.model.policies import (
     WatermarkPolicy,
 )
 from conveyor_registry.model.problem import Path
+from conveyor_registry.model.rate_limit import RateLimit, RateLimitGroup
 from conveyor_registry.model.service import ServiceDocument
 from conveyor_registry.model.service_kind import ServiceKind
 from conveyor_registry.model.shared_parts import one_object
@@ -84,6 +85,7 @@ def _one_kind(schema: dict[str, Any]) -> None:
     schema["dependentRequired"] = {
         "cache": ["lookup"],
         "miss": ["lookup"],
+        "rateLimitGroup": ["rateLimit"],
         "watermark": ["source"],
     }
 
@@ -154,6 +156,14 @@ class Stage(ManifestPart):
     """Size limits of one call, which override those of the service document. Does not apply to
     sources.
     """
+    rate_limit: RateLimit | None = None
+    """Maximum rate at which all instances together receive records, including retries, such as
+    `40/s` or `100/15m`; `10 batches/s` counts batches instead. Not allowed in sources.
+    """
+    rate_limit_group: RateLimitGroup | None = None
+    """Name under which stages of any pipeline in the namespace share one `rateLimit`. If their
+    rates differ, the lowest applies.
+    """
     cache_ms: Annotated[DurationMs, Within("0ms", "1d")] | None = None
     """For lookups, how long a result is reused for later records with the same key. If unset,
     results are not cached between calls.
@@ -189,6 +199,17 @@ class Stage(ManifestPart):
             raise PydanticCustomError("stage", "cache and miss are allowed only in lookup stages")
         if named[0] is not ServiceKind.SOURCE and self.watermark is not None:
             raise PydanticCustomError("stage", "watermark is allowed only in source stages")
+        if named[0] is ServiceKind.SOURCE and self.rate_limit is not None:
+            raise PydanticCustomError(
+                "stage",
+                "a source cannot have a rateLimit; set it on the next stage, whose backpressure "
+                "slows the source",
+            )
+        if self.rate_limit_group is not None and self.rate_limit is None:
+            raise PydanticCustomError(
+                "stage",
+                "rateLimitGroup needs the group's rate in this stage too, as in rateLimit: 40/s",
+            )
         # Prefill the cached properties `kind` and `service`, since both are known here.
         vars(self).update(kind=named[0], service=getattr(self, named[0].lower()))
         return self

@@ -351,6 +351,11 @@ class InstanceReleased:
 
 
 @dataclass(slots=True)
+class RenewShares:
+    """Report to the leader now, because the rate limits in use or their pauses have changed."""
+
+
+@dataclass(slots=True)
 class Drained:
     """The result of `Drain`: no records are in flight and all positions are committed."""
 
@@ -380,5 +385,6 @@ Effect = (
     | PartitionCompleted
     | PartitionReleased
     | InstanceReleased
+    | RenewShares
     | Drained
 )

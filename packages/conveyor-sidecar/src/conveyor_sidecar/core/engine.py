@@ -43,6 +43,7 @@ from conveyor_sidecar.core.journal.search import Query, ReaderPosition, Snapshot
 from conveyor_sidecar.core.lanes.lane_acceptor import LaneAcceptor
 from conveyor_sidecar.core.lanes.links import Links
 from conveyor_sidecar.core.lanes.mark_barrier import Barrier
+from conveyor_sidecar.core.limits.stage_limits import StageLimits
 from conveyor_sidecar.core.messages import LaneMessage
 from conveyor_sidecar.core.options import EngineOptions, RandomSource
 from conveyor_sidecar.core.source.commits import Commits
@@ -76,6 +77,7 @@ class Engine:
         self._letters = PendingDeadLetters(self._context)
         self._links = Links(self._context)
         self._lane_acceptor = LaneAcceptor(self._context, self._runners)
+        self.limits = StageLimits(self._context, self._links, self._lane_acceptor, self._runners)
         self._redeliveries = Redeliveries(self._context, self._runners)
         self._watermarks = WatermarkRounds(
             self._context, self._links, self._lane_acceptor, self._readers, self._runners
@@ -294,6 +296,7 @@ class Engine:
                 self._update_pipeline(pipeline, here.get(name, ()))
         self._context.forget_pipelines(table.pipelines)
         self._context.forget_partitions(table.partition_terms())
+        self.limits.update()
         self._links.rehello()
 
     def _update_pipeline(self, pipeline: Pipeline, here: Iterable[InstanceKey]) -> None:
@@ -380,6 +383,8 @@ class Engine:
     def _call_finished(self, event: events.CallFinished) -> None:
         caller = self._context.callers.get(event.call_id)
         if caller is not None:
+            if (event.failures or event.cached) and isinstance(caller, Runner):
+                self.limits.finished(caller, event)
             caller.finished(event)
 
     def _call_failed(self, event: events.CallFailed) -> None:
@@ -399,6 +404,7 @@ class Engine:
         if message.hello is not None:
             self._lane_acceptor.on_hello(link, message.hello)
         if message.hello_ack is not None:
+            self.limits.relay(link)
             self._links.on_ack(link, message.hello_ack)
         for fenced in message.fenced:
             self._links.on_fenced(link, fenced.lane, fenced.newer_term)
@@ -413,6 +419,8 @@ class Engine:
             self._lane_acceptor.on_barrier(link, barrier)
         for said in message.watermarks:
             self._watermarks.hear(link, said)
+        if message.pauses:
+            self.limits.hear(link, message.pauses)
         for frame in message.data:
             self._lane_acceptor.on_data(link, frame)
         for end in message.ends:
@@ -540,6 +548,7 @@ _HANDLERS: dict[type[Event], _Handler] = {
     events.SpilledRead: Engine._spill_answered,
     events.PositionsCommitted: lambda engine, e: engine._commits.on_committed(e),
     events.PositionsFailed: lambda engine, e: engine._commits.on_failed(e.request_id),
+    events.SharesGranted: lambda engine, e: engine.limits.granted(e),
     events.StopReading: Engine._stop_reading,
     events.Drain: Engine._drain,
     events.Tick: lambda engine, e: None,  # `handle` has already run the timers.

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum
 
+from conveyor_registry.model.rate_shares import Grant
 from conveyor_sdk.carrier.frame import Frame
 from conveyor_sidecar.core.messages import LaneMessage
 from conveyor_sidecar.core.table import InstanceKey, PartitionKey, Table
@@ -87,6 +88,7 @@ class Failure:
         shared: Whether it failed together with other records, any of which may be the cause.
         rows: With `ROWS`, the rows that failed.
         row: For the dead letter of such a row, its index in its table.
+        pauses_stage: Whether the whole stage waits for `retry_after_ms`.
     """
 
     index: int
@@ -97,6 +99,7 @@ class Failure:
     shared: bool = False
     rows: Sequence[BadRow] = ()
     row: int | None = None
+    pauses_stage: bool = False
 
 
 @dataclass(slots=True)
@@ -355,12 +358,14 @@ class CallFinished:
     """A service responded to a call. `outputs` is None for sinks; failures are unordered.
 
     A transform may report in `given_out_us` the event time up to which it has emitted all windows.
+    For a lookup, `cached` is the number of records that needed no key in the request.
     """
 
     call_id: int
     outputs: Outputs | None = None
     failures: tuple[Failure, ...] = ()
     given_out_us: int | None = None
+    cached: int = 0
 
 
 @dataclass(slots=True)
@@ -473,6 +478,14 @@ class Drain:
 
 
 @dataclass(slots=True)
+class SharesGranted:
+    """The leader granted shares of rate limits, at `clock_ms` on its clock."""
+
+    grants: Sequence[Grant]
+    clock_ms: int
+
+
+@dataclass(slots=True)
 class Tick:
     """A timer event, which the shell sends when `Engine.next_deadline` is reached."""
 
@@ -505,5 +518,6 @@ Event = (
     | PositionsFailed
     | StopReading
     | Drain
+    | SharesGranted
     | Tick
 )

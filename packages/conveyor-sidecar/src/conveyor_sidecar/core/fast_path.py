@@ -95,6 +95,6 @@ class FastPath:
 
 def says_more(message: LaneMessage) -> bool:
     """Return whether a bundle has control fields that could affect its frames."""
-    opens = message.hello or message.hello_ack or message.fenced or message.ends
+    opens = message.hello or message.hello_ack or message.fenced or message.ends or message.pauses
     answers = message.credits or message.accounts or message.done or message.nacks
     return bool(opens or answers or message.taken or message.stable or message.is_about_marks)

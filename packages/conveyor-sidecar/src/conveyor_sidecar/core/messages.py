@@ -243,6 +243,15 @@ class LaneCommitMark(NamedTuple):
     mark: CommitMark
 
 
+class LanePause(NamedTuple):
+    """A pause of the consumer's stage, which the producer relays; see `limits.stage_limits`."""
+
+    lane: int
+    duration_ms: int
+    reason: str
+    is_relayed: bool = False
+
+
 class MarkBarrier(NamedTuple):
     """A barrier on a lane, or its return; see `lanes.mark_barrier`."""
 
@@ -288,6 +297,7 @@ class LaneMessage:
     commit_marks: list[LaneCommitMark] = field(default_factory=list)
     barriers: list[MarkBarrier] = field(default_factory=list)
     watermarks: list[LaneWatermark] = field(default_factory=list)
+    pauses: tuple[LanePause, ...] = ()
     data: list[Frame] = field(default_factory=list)
     ends: list[End] = field(default_factory=list)
 

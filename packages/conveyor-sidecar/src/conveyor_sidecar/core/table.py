@@ -100,6 +100,25 @@ class BatchPolicy:
 
 
 @dataclass(frozen=True, slots=True)
+class RateLimit:
+    """A stage's rate limit; see `core/limits`.
+
+    Attributes:
+        key: Identifies the limit in the cluster.
+        per_second: The stage's own rate. Another stage of its group may set a lower one.
+        text: That rate as it is written in the manifest.
+        group: The name under which it is shared, or an empty string.
+        counts_batches: Whether a permit covers a call instead of a row.
+    """
+
+    key: str
+    per_second: float
+    text: str = ""
+    group: str = ""
+    counts_batches: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class WatermarkPolicy:
     """The expected event-time behaviour of a source's records.
 
@@ -134,6 +153,8 @@ class Stage:
         identity: Its name in record IDs, which a rename does not change; empty for `name`.
         table_output: What its service emits for a table.
         seeks: Increases with each seek of this source or an upstream source.
+        rate_limit: The limit on its calls.
+        queue_records: How many records are worth queueing, given a rate limit here or downstream.
         load_balancing: How the edges into it divide their records; see `core/edges/balancing.py`.
     """
 
@@ -151,6 +172,8 @@ class Stage:
     identity: str = ""
     table_output: TableOutput = TableOutput.ROWS
     seeks: int = 0
+    rate_limit: RateLimit | None = None
+    queue_records: int | None = None
     load_balancing: LoadBalancing | None = None
 
 
@@ -186,6 +209,7 @@ class Edge:
         slow: The policy for records that the consumers do not accept in time.
         spill_bytes: The limit on spilled data, with `SPILL`.
         timeout_ms: How long a record may stay on the edge before it is dead-lettered or dropped.
+        queue_records: As in `Stage`.
     """
 
     producer: str
@@ -195,6 +219,7 @@ class Edge:
     slow: Slow = Slow.BLOCK
     spill_bytes: int = 0
     timeout_ms: int = 600_000
+    queue_records: int | None = field(default=None, compare=False)
 
     @property
     def name(self) -> str:

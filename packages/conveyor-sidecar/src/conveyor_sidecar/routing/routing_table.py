@@ -24,6 +24,7 @@ from conveyor_registry.model.storage_ids import identity
 from conveyor_sidecar.core import table as routes
 from conveyor_sidecar.core.stage.quarantine import Quarantine
 from conveyor_sidecar.dead_letters import DeadLetterLimits
+from conveyor_sidecar.routing.rate_limits import with_rate_limits
 from conveyor_sidecar.routing.services.record_inspector import RecordInspector
 from conveyor_sidecar.routing.services.secrets import text_config
 from conveyor_sidecar.routing.services.static_endpoints import StaticEndpoint
@@ -240,15 +241,18 @@ def _part(
     letters = pipeline.spec.dead_letters
     return Part(
         entry=_bytes_of(entry),
-        pipeline=routes.Pipeline(
-            name=entry.pipeline,
-            version=entry.version,
-            stages=stages,
-            edges=tuple(_edge(edge, records) for edge in pipeline.edges),
-            instances=tuple(_instance(item) for item in entry.instances),
-            partitions=_partitions(entry, sidecar_id),
-            is_exactly_once=pipeline.delivery is model.Delivery.EXACTLY_ONCE,
-            incarnation=entry.incarnation,
+        pipeline=with_rate_limits(
+            pipeline,
+            routes.Pipeline(
+                name=entry.pipeline,
+                version=entry.version,
+                stages=stages,
+                edges=tuple(_edge(edge, records) for edge in pipeline.edges),
+                instances=tuple(_instance(item) for item in entry.instances),
+                partitions=_partitions(entry, sidecar_id),
+                is_exactly_once=pipeline.delivery is model.Delivery.EXACTLY_ONCE,
+                incarnation=entry.incarnation,
+            ),
         ),
         services=_local_services(entry, sidecar_id, pipeline, documents, before),
         stages=facts,

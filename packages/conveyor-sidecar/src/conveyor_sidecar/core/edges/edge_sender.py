@@ -140,6 +140,8 @@ class EdgeSender:
         if self._overflow is not None:
             return self._overflow.blocked
         full = self._queues.full(self._context.options)
+        if (records_max := self.edge.queue_records) is not None:
+            full = full or any(queue.records >= records_max for queue in self._queues.values())
         return full and (self._slow_policy is None or self._slow_policy.blocks)
 
     def go_on_in(self, version: int) -> None:

@@ -38,6 +38,7 @@ from conveyor_sidecar.core.lanes.ack_tracking import (
     split_tracked,
 )
 from conveyor_sidecar.core.lanes.partial_acks import apart
+from conveyor_sidecar.core.limits.throttle import Throttle
 from conveyor_sidecar.core.stage.bad_rows import has_skipped_rows, without_rows
 from conveyor_sidecar.core.stage.call_pace import CallPace, late_reason
 from conveyor_sidecar.core.stage.call_size import CallSize
@@ -125,6 +126,7 @@ class Calls:
         self._began_ms = 0
         self._stalled_ms: int | None = None
         self._linger: Timer | None = None
+        self.throttle: Throttle | None = None
         self.records = self.rows = 0
 
     @property
@@ -141,6 +143,11 @@ class Calls:
     def stalled_since_ms(self) -> int | None:
         """Since when calls have made no progress, across timeouts and retries."""
         return self._stalled_ms if self.records else None
+
+    @property
+    def queued(self) -> int:
+        """The number of records that are neither in a call nor waiting for a retry."""
+        return sum([one.frame.count for one in (*self._turns.tracked_frames, *self._again)])
 
     @property
     def put_off(self) -> int:
@@ -170,7 +177,8 @@ class Calls:
     def within_reach(self) -> int:
         """How many records should be held here so that the service is never idle."""
         calls = max(2, self._service.concurrency_max)
-        return calls * min(self._pace.records, self._owner.stage.batch.records)
+        wanted = calls * min(self._pace.records, self._owner.stage.batch.records)
+        return wanted if self.throttle is None else self.throttle.reach(wanted, calls)
 
     def add(self, tracked: TrackedFrame) -> None:
         """Queue records for their first delivery."""
@@ -200,7 +208,9 @@ class Calls:
                 break
             while self._again and self._discard(self._again[0]):
                 self._again.popleft()
-            if not self._let_others_first(process, records_max, bytes_max):
+            if self.throttle is not None:
+                records_max = self.throttle.allowance(records_max, self.rows > self.records)
+            if not records_max or not self._let_others_first(process, records_max, bytes_max):
                 process.stand_back(self._owner)
                 return
             suspicious = bool(self._again) and self._again[0].suspicion is not None
@@ -242,6 +252,7 @@ class Calls:
         context = self._context
         if (
             self.waits
+            or self.throttle is not None
             or (frame.rows_column and not service.accepts_tables)
             or len(self._open) >= min(_ENOUGH_CALLS, max(1, service.concurrency_max))
             or not context.process(service.process or service.service_id).free_for_all
@@ -299,6 +310,8 @@ class Calls:
         if failure in (None, CallFailureKind.DEADLINE):
             took_ms = self._context.now_ms - call.since_ms
             self._pace.took(call.tracked.frame.count - untouched, took_ms)
+            if self.throttle is not None:
+                self.throttle.took(took_ms)
         if together == call.tracked.frame.count or failure is CallFailureKind.ERROR:
             self._pace.failed(call.tracked.frame.count)
         elif failure is None:
@@ -554,6 +567,8 @@ class Calls:
         context.callers[call_id] = owner
         process.began(call_id, tracked.suspicion is not None)
         context.counters(owner.key).called += tracked.frame.rows
+        if self.throttle is not None and not (tracked.frame.count == 1 and asks_on(tracked)):
+            self.throttle.started(tracked.frame.rows)
         context.call(effect)
 
     def _call_of(self, frame: Frame, attempt: int, call_id: int) -> CallService:

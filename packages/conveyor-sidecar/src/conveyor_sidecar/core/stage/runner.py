@@ -167,6 +167,8 @@ class Runner:
         found.deserted = int(self.service is None and found.records > 0)
         if self.service is not None and self.calls.holds_tables_for(self.service):
             found.problem = WAITS_FOR_TABLES
+        if self.calls.throttle is not None:
+            found.policies.extend(self.calls.throttle.reports())
         found.released = [str(self.key.number)] if self._released else []
         return found
 
