@@ -219,7 +219,7 @@ class Forecast:
 
     def _settle(self) -> None:
         """Plan until there is nothing left to propose and every drain has completed."""
-        seen = Observations(redriven=self._redriven)
+        seen = Observations(redriven=self._redriven, skips_waits=True)
         for _ in range(ROUNDS_MAX):
             commands = self._replanner.plan(self._state, seen, self._now_ms)
             for command in commands:
@@ -255,6 +255,7 @@ class Forecast:
             },
             worked_off=worked_off,
             redriven=self._redriven,
+            skips_waits=True,
         )
 
     def _look(self, pipeline_id: str) -> _Seen:

@@ -2,7 +2,7 @@
 
 The leader calls it after each change. It returns the same commands as `conveyor_registry.plan`, but
 examines only the affected pipelines, one at a time, so that the caller can do other work in
-between.
+between. Unlike `plan`, it remembers when partitions last moved, and so enforces `rebalance.every`.
 
 A pipeline is planned again when:
 
@@ -39,6 +39,7 @@ from conveyor_registry.core.load import Load
 from conveyor_registry.core.matching import Matcher, choice_of, fits
 from conveyor_registry.core.observations import Observations
 from conveyor_registry.core.pipeline_steps import PipelineSteps
+from conveyor_registry.core.rebalancing import Deferral, RebalanceGate
 from conveyor_registry.core.topics import Topic, Topics
 from conveyor_registry.model import Match
 
@@ -62,6 +63,7 @@ class _Followed:
     """How each settled plan changes the load of the sidecars."""
     due_ms: dict[str, int] = field(default_factory=dict)
     """The next timeout of each pipeline."""
+    gates: dict[str, dict[str, RebalanceGate]] = field(default_factory=dict)
     surplus: dict[str, tuple[InstanceAssignment, ...]] = field(default_factory=dict)
 
 
@@ -87,6 +89,11 @@ class Replanner:
         if self._known is None:
             return []
         return [row for rows in self._known.surplus.values() for row in rows]
+
+    def deferrals(self, pipeline_id: str) -> dict[str, Deferral]:
+        """Return what the `rebalance` policy of each stage deferred in a pipeline's last plan."""
+        gates = self._known.gates.get(pipeline_id, {}) if self._known else {}
+        return {stage: gate.deferral for stage, gate in gates.items() if gate.deferral}
 
     def plan(
         self, state: RouterState, observations: Observations | None = None, now_ms: int = 0
@@ -126,7 +133,7 @@ class Replanner:
                 _forget(known, pipeline_id)
                 continue
             steps = PipelineSteps(state, record, known.matcher, load, hand_over)
-            commands = entries(steps.plan(seen, now_ms))
+            commands = entries(steps.plan(seen, now_ms, known.gates.get(pipeline_id)))
             self.planned += 1
             _remember(known, record, steps, load.end(), steps.due_ms(seen.drain_max_ms, now_ms))
             if not commands:
@@ -219,7 +226,7 @@ def _forget(known: _Followed, pipeline_id: str) -> None:
     """Drop the cached data of a deleted pipeline."""
     known.concerned.discard(pipeline_id)
     known.topics.put(pipeline_id, ())
-    for remembered in (known.shifts, known.due_ms, known.surplus):
+    for remembered in (known.shifts, known.due_ms, known.gates, known.surplus):
         remembered.pop(pipeline_id, None)
 
 
@@ -233,6 +240,7 @@ def _remember(
     """Record the dependencies and timeouts that trigger a pipeline's next plan."""
     pipeline_id = record.pipeline_id
     _keep(known.shifts, pipeline_id, shift)
+    _keep(known.gates, pipeline_id, steps.gates)
     _keep(known.due_ms, pipeline_id, due_ms)
     _keep(known.surplus, pipeline_id, tuple(steps.surplus))
     known.topics.put(pipeline_id, set(_rests_on(known, record, steps)))

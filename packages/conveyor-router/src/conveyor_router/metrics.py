@@ -23,6 +23,7 @@ from conveyor_grpc.status_pages import StatusPages
 from conveyor_operations.overview.checkpoints import is_overdue
 from conveyor_raft.observability.metrics import description_of, is_level
 from conveyor_router.control_plane import ControlPlane
+from conveyor_router.policy_metrics import policy_metrics
 
 
 class RouterCollector(Collector):
@@ -38,6 +39,7 @@ class RouterCollector(Collector):
         yield from self._counters()
         yield from self._state_metrics()
         yield from self._checkpoint_metrics()
+        yield from policy_metrics(self._plane)
         yield from self._call_metrics()
 
     def _gauges(self) -> Iterator[Metric]:

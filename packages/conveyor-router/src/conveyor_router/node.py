@@ -32,6 +32,7 @@ from conveyor_raft.isolated.node import IsolatedRaftNode
 from conveyor_raft.router import RouterStateMachine
 from conveyor_router.assembly import add_identity_service, add_services, add_settings_service
 from conveyor_router.control_plane import ControlPlane, ControlPlaneOptions, RouterNode
+from conveyor_router.duties.autoscaling import Autoscaling
 from conveyor_router.duties.checkpointer import Checkpointer
 from conveyor_router.duties.checkpoints.scheduler import CheckpointScheduler
 from conveyor_router.duties.document_saves import DocumentSaves
@@ -213,6 +214,7 @@ class RouterProcess:
         interval_s = min(1.0, self._settings.registry.sidecar_lease_secs / 5)
         duties: list[Duty] = [
             Planner(plane).run,
+            Autoscaling(plane).run,
             CheckpointScheduler(plane, self._settings).run,
             lambda: committer.run(plane),
             lambda: reap(plane, interval_s),

@@ -134,6 +134,8 @@ A router that cannot read the manifest would assign its stages to any service wi
 
 STAGE_KEYS: Mapping[str, int] = {
     "renamedFrom": 3,
+    "autoscale": 3,
+    "rebalance": 3,
     "rateLimit": 3,
     "rateLimitGroup": 3,
     "loadBalancing": 3,

@@ -36,6 +36,8 @@ class Observations:
     drain_max_ms: int = DRAIN_MAX_MS
     remarks: Mapping[str, str] = field(default_factory=dict)
     worked_off: Collection[tuple[str, str, int]] = frozenset()
+    skips_waits: bool = False
+    """Whether to plan as if the delays of `rebalance` policies were over, for a forecast."""
 
     def changed_since(self, earlier: Observations) -> set[str]:
         """Return the pipelines whose observations differ from `earlier`."""

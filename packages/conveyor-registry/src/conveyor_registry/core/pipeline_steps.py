@@ -35,6 +35,7 @@ from conveyor_registry.core.matching import (
 from conveyor_registry.core.observations import Observations
 from conveyor_registry.core.placement import place
 from conveyor_registry.core.reasons import pointed_out, why_missing, why_short
+from conveyor_registry.core.rebalancing import RebalanceGate
 from conveyor_registry.core.sources import SourcePartitions
 from conveyor_registry.core.stage_databases import (
     StageDatabase,
@@ -80,6 +81,7 @@ class PipelineSteps:
         lacks: The stage that the pipeline is waiting for, if any.
         meant: The registered service name that is suggested for that stage.
         surplus: The instances that exceed their stage's parallelism.
+        gates: The gate of each stage with a `rebalance` policy.
     """
 
     def __init__(
@@ -109,10 +111,13 @@ class PipelineSteps:
         self.connectors: Mapping[str, StageConnector] = {}
         self.lacks: Stage | None = None
         self.meant = ""
+        self.gates: dict[str, RebalanceGate] = {}
         self.surplus: Sequence[InstanceAssignment] = ()
 
-    def plan(self, seen: Observations, now_ms: int) -> Sequence[SingleCommand]:
-        """Return the commands to propose, in order."""
+    def plan(
+        self, seen: Observations, now_ms: int, gates: Mapping[str, RebalanceGate] | None = None
+    ) -> Sequence[SingleCommand]:
+        """Return the commands to propose, in order. `gates` are those of the previous plan."""
         record = self._record
         hosts = None if record.deleting else self._host()
         pause_ends_ms = _pause_ends_ms(record)
@@ -125,6 +130,12 @@ class PipelineSteps:
         ):
             self._revoke_all()
         elif self.pipeline is not None and hosts is not None:
+            for stage in self.pipeline.stages:
+                if stage.rebalance is not None:
+                    round_ms = gates[stage.id].round_ms if gates and stage.id in gates else None
+                    self.gates[stage.id] = RebalanceGate(
+                        stage.rebalance, now_ms, round_ms, skips_waits=seen.skips_waits
+                    )
             self._run(self.pipeline, hosts, seen)
         else:
             reason = f"this release cannot read the document: {self._unreadable}"
@@ -143,6 +154,7 @@ class PipelineSteps:
         if self._record.phase is PipelinePhase.DRAINING:
             since.add(self._record.phase_since_ms)
         ends = {one + drain_max_ms for one in since} | {_pause_ends_ms(self._record)}
+        ends |= {gate.deferral.due_ms for gate in self.gates.values() if gate.deferral}
         return min((one for one in ends if one is not None and one > now_ms), default=None)
 
     def _host(self) -> PipelineHosts | None:
@@ -198,7 +210,9 @@ class PipelineSteps:
             self._commands += [command for one in origins.values() for command in one.commands()]
         self._assign_stages(placement)
         for stage, parts in sources.items():
-            self._commands += parts.commands(placement[stage], ready=ready)
+            self._commands += parts.commands(
+                placement[stage], ready=ready, gate=self.gates.get(stage)
+            )
         if not wrong:
             self._commands += tick_commands(self._state, of, pipeline, placement, self._leaving)
             self._commands += ends.commands()

@@ -44,6 +44,7 @@ from conveyor_registry.model.policies import (
 )
 from conveyor_registry.model.problem import Path
 from conveyor_registry.model.rate_limit import RateLimit, RateLimitGroup
+from conveyor_registry.model.scaling import AutoscalePolicy, RebalancePolicy
 from conveyor_registry.model.service import ServiceDocument
 from conveyor_registry.model.service_kind import ServiceKind
 from conveyor_registry.model.shared_parts import one_object
@@ -87,6 +88,7 @@ def _one_kind(schema: dict[str, Any]) -> None:
         "miss": ["lookup"],
         "rateLimitGroup": ["rateLimit"],
         "watermark": ["source"],
+        "rebalance": ["source"],
     }
 
 
@@ -175,6 +177,12 @@ class Stage(ManifestPart):
     """
     watermark: WatermarkPolicy | None = None
     """For sources, how the watermark is derived from the event times of the records."""
+    autoscale: AutoscalePolicy | None = None
+    """Publish the number of replicas that the stage needs, for KEDA or another autoscaler. Not
+    allowed in sources.
+    """
+    rebalance: RebalancePolicy | None = None
+    """For sources, limits on moving partitions between healthy instances."""
     abandon_database: DatabaseName | None = None
     """With `exactly-once`, the name of a database that the stage should stop waiting for, as shown
     in the pipeline's status. The stage continues with another database and loses the state and
@@ -209,6 +217,12 @@ class Stage(ManifestPart):
             raise PydanticCustomError(
                 "stage",
                 "rateLimitGroup needs the group's rate in this stage too, as in rateLimit: 40/s",
+            )
+        if named[0] is not ServiceKind.SOURCE and self.rebalance is not None:
+            raise PydanticCustomError("stage", "rebalance is allowed only in source stages")
+        if named[0] is ServiceKind.SOURCE and self.autoscale is not None:
+            raise PydanticCustomError(
+                "stage", "a source cannot have autoscale; set it on the stages downstream"
             )
         # Prefill the cached properties `kind` and `service`, since both are known here.
         vars(self).update(kind=named[0], service=getattr(self, named[0].lower()))

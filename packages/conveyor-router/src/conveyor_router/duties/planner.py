@@ -18,6 +18,7 @@ import logging
 import time
 from collections import defaultdict
 from collections.abc import Iterator
+from functools import partial
 
 from opentelemetry import trace
 from opentelemetry.trace import NonRecordingSpan
@@ -28,6 +29,7 @@ from conveyor_raft.router import RouterCommand, RouterState
 from conveyor_registry import Observations, Replanner
 from conveyor_registry.core.observations import DRAIN_MAX_MS
 from conveyor_router.control_plane import ControlPlane
+from conveyor_router.duties.rebalance_reports import rebalance_reports
 from conveyor_router.sidecars.counters import SidecarReport
 
 IDLE_S = 5.0
@@ -64,6 +66,7 @@ class Planner:
     def __init__(self, plane: ControlPlane) -> None:
         self._plane = plane
         self._replanner = Replanner(apart=plane.options.credentials is not None)
+        plane.policy_reporters["rebalance"] = partial(rebalance_reports, self._replanner)
         self._moving = False
         self._draining: dict[str, int] = {}
         """Draining pipelines, with the table revision that announced the drain."""

@@ -26,6 +26,7 @@ from conveyor_registry.core.tick_partitions import is_tick_partition
 from conveyor_registry.model.connectors import service_name
 from conveyor_router.control_plane import IMBALANCE_SHOWN_MS, ControlPlane
 from conveyor_router.operators.apply import service_names
+from conveyor_router.operators.policy_status import stage_policies
 from conveyor_router.operators.resources import pipeline_resource, summary_message
 from conveyor_router.operators.silent_sidecars import SilentSidecars
 from conveyor_router.operators.status import audit_spans
@@ -123,6 +124,7 @@ class PipelineStatuses:
         since_ms, complete = plane.counters.counted_since(pipeline_id, record.created_ms)
         silent, now_ms = self._silent.of(pipeline_id), plane.now_ms()
         unknown = {stage for one in silent for stage in one.stages}
+        policies = stage_policies(plane, self._state, record, (one.id for one in pipeline.stages))
         return wire.PipelineStatusResponse(
             revision=self._state.revision,
             pipeline=pipeline_id,
@@ -145,6 +147,7 @@ class PipelineStatuses:
                         if stage.id in unknown
                         else plane.counters.rate(pipeline_id, stage.id, now_ms)
                     ),
+                    policies=policies.get(stage.id),
                     recent=plane.counters.recent(pipeline_id, stage.id, now_ms),
                 )
                 for stage in _stages_in_order(record.manifest)

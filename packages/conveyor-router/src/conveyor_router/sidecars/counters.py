@@ -19,8 +19,8 @@ from dataclasses import dataclass, field
 
 from google.protobuf.message import Message
 
-from conveyor_grpc.convert.policy_reports import policy_messages, policy_report
 from conveyor_grpc.wire.admin_pb2 import RecentCounts
+from conveyor_grpc.wire.policy_report_pb2 import PolicyReport
 from conveyor_grpc.wire.sidecar_pb2 import (
     DeadLetterCount,
     SidecarHeartbeatRequest,
@@ -308,11 +308,6 @@ class CountersBook:
                 total.backlog = min(total.backlog + counters.backlog, 2**63)
             if counters.HasField("watermark"):
                 said.append(counters.watermark)
-            total.policies.extend(counters.policies)
-        if total.policies:
-            merged = policy_messages(map(policy_report, total.policies))
-            total.ClearField("policies")
-            total.policies.extend(merged)
         if said:
             total.watermark.CopyFrom(_together(said))
         return total
@@ -324,6 +319,11 @@ class CountersBook:
             report.rate(key) for report in self._current_on(key, now_ms) if key in report.rates
         ]
         return sum(rates) if rates else None
+
+    def policies(self, pipeline: str, stage: str, now_ms: int) -> list[PolicyReport]:
+        """Return the sidecars' recent reports on a stage's routing policies."""
+        key = pipeline, stage
+        return [one for at in self._current_on(key, now_ms) for one in at.stages[key].policies]
 
     def recent(self, pipeline: str, stage: str, now_ms: int) -> RecentCounts | None:
         """Return a stage's counts over about the last minute, or None if they are unknown."""

@@ -168,6 +168,8 @@ def _stage(pipeline: str, stage: str, counters: StageCounters) -> wire.StageCoun
         retried=counters.retried,
         duplicates=counters.duplicates,
         credit_wait_ms=counters.credit_wait_ms,
+        busy_ms=int(counters.busy_ms),
+        settled=counters.settled,
         calls_failed=counters.calls_failed,
         latency=packed_latency(counters.latency.records),
     )

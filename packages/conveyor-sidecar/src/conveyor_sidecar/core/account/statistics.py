@@ -39,6 +39,7 @@ class StageCounters:
         calls_late: The number of those calls that timed out.
         credit_wait_ms: The time for which records were ready but no consumer had granted credit.
         latency: For a source, the times from reading records until their acknowledgement.
+        busy_ms: The time in calls, weighted by the share of the service's handlers in use.
     """
 
     read: int = 0
@@ -61,6 +62,7 @@ class StageCounters:
     calls_late: int = 0
     credit_wait_ms: int = 0
     latency: LatencyHistogram = field(default_factory=LatencyHistogram)
+    busy_ms: float = 0
 
     @property
     def settled(self) -> int:

@@ -27,6 +27,7 @@ from typing import Protocol
 
 from conveyor_sdk.carrier.frame import Frame
 from conveyor_sdk.carrier.requests import OVERTIME
+from conveyor_sidecar.core.account.busy_time import BusyTime
 from conveyor_sidecar.core.callbacks import Caller
 from conveyor_sidecar.core.context import EngineContext
 from conveyor_sidecar.core.effects import CallService, CancelCall
@@ -120,6 +121,7 @@ class Calls:
         self._open: dict[int, OpenCall] = {}
         self._process: Process | None = None
         self._size = CallSize()
+        self._busy = BusyTime(context.counters(owner.key))
         self.recent_failures = RecentFailures()
         self._pace = CallPace(context.options.first_call_records, owner.stage.timeout_ms)
         self._service = ServiceUp(owner.service_id)
@@ -168,6 +170,10 @@ class Calls:
             ("retrying", [*self._again, *self._delayed.values(), *self._storing]),
         ):
             yield from ((state, tracked.frame) for tracked in tracked_frames)
+
+    def account_busy_time(self) -> None:
+        """Bring the stage's busy time up to date, for calls that are still in flight."""
+        self._busy.change(self._context.now_ms, 0, self._service.concurrency_max)
 
     def holds_tables_for(self, service: ServiceUp) -> bool:
         """Return whether the next call has tables, which this service does not accept."""
@@ -296,6 +302,8 @@ class Calls:
         if call is not None:
             del self._context.callers[call_id]
             call.deadline.cancel()
+            records = call.tracked.frame.count
+            self._busy.change(self._context.now_ms, -records, self._service.concurrency_max)
         return call
 
     def learn(
@@ -565,6 +573,7 @@ class Calls:
             self._stalled_ms = context.now_ms
         self._open[call_id] = OpenCall(tracked, deadline, context.now_ms, process)
         context.callers[call_id] = owner
+        self._busy.change(context.now_ms, tracked.frame.count, self._service.concurrency_max)
         process.began(call_id, tracked.suspicion is not None)
         context.counters(owner.key).called += tracked.frame.rows
         if self.throttle is not None and not (tracked.frame.count == 1 and asks_on(tracked)):

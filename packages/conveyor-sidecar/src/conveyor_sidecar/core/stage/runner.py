@@ -158,6 +158,7 @@ class Runner:
         found.add(OpenRecords(asked.records, asked.bytes, asked.since_ms, asked.uncommitted))
         ticks = self.ticks.custody
         found.add(OpenRecords(ticks.records, ticks.bytes, ticks.since_ms, self.ticks.uncommitted))
+        self.calls.account_busy_time()
         found.in_hand = self.calls.rows
         found.put_off, found.calls = self.calls.put_off, self.calls.open
         found.call_since_ms = self.calls.since_ms
