@@ -66,6 +66,7 @@ FULL = core.LaneMessage(
     stable=[core.StableMark(ORIGIN, 99)],
     commit_marks=[core.LaneCommitMark(1, CommitMark(ORIGIN, 9, ((0, 3), (4, 9)), 0, 2, True))],
     barriers=[core.MarkBarrier(1, 5)],
+    pauses=(core.LanePause(2, 1_500, "429", is_relayed=True),),
     barriers_passed=[core.MarkBarrier(2, 6)],
     watermarks=[
         core.LaneWatermark(1, Watermark(-5, Flow.ACTIVE)),

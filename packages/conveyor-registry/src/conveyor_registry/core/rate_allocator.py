@@ -1,6 +1,6 @@
 """Divides one rate limit among sidecars according to their demand.
 
-A slot (`conveyor_registry.model.rate_shares`) is granted only after its previous holder has reported a
+A slot (`model.rate_shares`) is granted only after its previous holder has reported a
 share without it, or has lost its instances. A sidecar that cannot reach the leader can therefore
 keep its share. A new leader rebuilds the state from the reports, and moves no slot until it has
 them all.

@@ -24,6 +24,7 @@ from conveyor_sidecar.data_plane.lane_messages import only_frame, split_lane_mes
 from conveyor_sidecar.errors import ProtocolError
 
 PROTOCOL = 1
+_PAUSE_MAX_MS = 3_600_000
 _LANES_MAX = 4_096
 _REASON_CHARACTERS_MAX = 256
 _TIME_MIN_US, _TIME_MAX_US = -62_135_596_800_000_000, 253_402_300_799_999_999
@@ -53,7 +54,9 @@ def encode(message: core.LaneMessage) -> bytes:
 def encode_parts(message: core.LaneMessage) -> list[bytes]:
     """Serialize a bundle in parts, without copying the bodies of its frames."""
     control = message.hello or message.hello_ack or message.fenced or message.credits
-    said = message.accounts or message.done or message.stable or message.watermarks
+    said = (
+        message.accounts or message.done or message.stable or message.watermarks or message.pauses
+    )
     if control or said or message.ends or message.nacks or message.taken or message.is_about_marks:
         return lane_message(_control(message), message.data)
     return lane_message(None, message.data)
@@ -120,6 +123,16 @@ def decode(data: Received) -> core.LaneMessage:
         ]
     if parsed.watermarks:
         message.watermarks = [_watermark(item) for item in parsed.watermarks]
+    if parsed.pauses:
+        message.pauses = tuple(
+            core.LanePause(
+                one.lane,
+                min(one.duration_ms, _PAUSE_MAX_MS),
+                one.reason[:_REASON_CHARACTERS_MAX],
+                one.is_relayed,
+            )
+            for one in parsed.pauses
+        )
     if parsed.ends:
         message.ends = [core.End(e.lane, e.last_sequence, e.reason) for e in parsed.ends]
     return message
@@ -127,7 +140,7 @@ def decode(data: Received) -> core.LaneMessage:
 
 def _control(message: core.LaneMessage) -> wire.LaneMessage:
     """Convert everything in a bundle except its frames."""
-    rare = message.hello or message.hello_ack or message.fenced or message.nacks
+    rare = message.hello or message.hello_ack or message.fenced or message.nacks or message.pauses
     if not (rare or message.taken or message.watermarks or message.ends or message.is_about_marks):
         return _answers(message)
     return wire.LaneMessage(
@@ -168,6 +181,7 @@ def _control(message: core.LaneMessage) -> wire.LaneMessage:
             )
             for said in message.watermarks
         ],
+        pauses=[wire.LanePause(**one._asdict()) for one in message.pauses],
         ends=[
             wire.End(lane=e.lane, last_sequence=e.last_sequence, reason=e.reason)
             for e in message.ends

@@ -1,7 +1,7 @@
 """A sidecar's share of one rate limit, and the permits that its slots yield.
 
-See `conveyor_registry.model.rate_shares` for the slots. Unused permits expire quickly, so that an idle
-period is not followed by a burst.
+See `conveyor_registry.model.rate_shares` for the slots. Unused permits expire quickly, so that an
+idle period is not followed by a burst.
 """
 
 from __future__ import annotations

@@ -68,7 +68,9 @@ class Lookups:
                 lasting = facts.miss is not Miss.RETRY  # A retry must not hit a cached miss.
                 kept = {k: v for k, v in values.items() if lasting or v is not None}
                 self.cache.put(effect.instance, kept, now_s, now_s + facts.cache_ms / 1000)
-        return _answer(effect, records, found, failures, facts.miss)
+        finished = _answer(effect, records, found, failures, facts.miss)
+        finished.cached = len(records) - len(keys)
+        return finished
 
 
 def lookup_values(

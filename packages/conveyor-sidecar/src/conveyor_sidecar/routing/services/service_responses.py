@@ -100,6 +100,7 @@ def record_failures(failures: Iterable[record_pb2.Failure], count: int) -> tuple
                 detail=failure.detail[:_DETAIL_CHARACTERS_MAX],
                 retry_after_ms=retry_after_ms(failure),
                 shared=failure.shared,
+                pauses_stage=failure.pauses_stage and failure.kind == record_pb2.FAILURE_KIND_BUSY,
                 rows=rows,
             ),
         )
