@@ -49,6 +49,7 @@ OF_SIDECARS = (
     "ConnectorChecks",
     "Accounts",
     "Taps",
+    "Shadows",
     "StageLogs",
     "Settings",
     "DataPlane",

@@ -6,6 +6,7 @@ from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing
 
 from conveyor_grpc.channel import TIMEOUT_S, LeaderChannel
+from conveyor_grpc.clients.shadows import ShadowsClient
 from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_grpc.wire.admin_pb2_grpc import RouterAdminStub
 from conveyor_grpc.wire.checkpoint_pb2 import Position
@@ -20,6 +21,11 @@ class RouterAdminClient:
         """Create a client with a timeout per unary call. The caller closes `channel`."""
         self._channel = channel
         self._timeout_s = timeout_s
+
+    @property
+    def shadows(self) -> ShadowsClient:
+        """A client for the same routers' directory of shadows."""
+        return ShadowsClient(self._channel, timeout_s=self._timeout_s)
 
     async def apply(
         self,

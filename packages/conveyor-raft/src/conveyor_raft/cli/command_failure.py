@@ -29,7 +29,7 @@ class ExitCode(IntEnum):
     UNKNOWN = 5
     """The outcome is unknown. Check whether the change was made before you retry."""
     WOULD_CHANGE = 6
-    """`conveyor plan` found something that an apply would change."""
+    """`conveyor plan` found something that an apply would change, or `compare` a difference."""
     INTERNAL = 70
     """An internal error, which is a bug in Conveyor."""
     INTERRUPTED = 130

@@ -117,6 +117,7 @@ class ServiceCalls:
 
     Attributes:
         errors: The latest failure of each stage.
+        on_result: Observes each completed call, after secrets are redacted. Must not raise.
     """
 
     def __init__(
@@ -142,6 +143,7 @@ class ServiceCalls:
         self._streams = CallStreams(pool)
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self.errors = LastErrors()
+        self.on_result: Callable[[CallService, CallFinished | CallFailed], None] | None = None
         self._busy = BusyPeriods()
         self._refused = TokenRejections(pool)
         self._headers: dict[tuple[object, ...], tuple[Mapping[str, str], int | None, bytes]] = {}
@@ -325,6 +327,8 @@ class ServiceCalls:
             if cause is not None or not self.errors.has(*place):
                 shown = cause or event.failures[0]
                 self.errors.note(*place, said + shown.reason, shown.detail)
+        if self.on_result is not None:
+            self.on_result(effect, event)
 
     def _start_on(
         self, line: ServiceConnection, effect: CallService, service: LocalService

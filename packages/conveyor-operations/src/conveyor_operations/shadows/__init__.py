@@ -1,0 +1,1 @@
+"""Compare the outputs of a stage with those of its shadow."""

@@ -1,0 +1,1 @@
+"""Copies records to shadows and compares the outcomes, outside the delivery engine."""
