@@ -50,6 +50,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "explain": ("explain", "Show what became of a record."),
     "dashboard": ("dashboard", "Print the URL of the cluster's dashboard."),
     "push": ("push", "Send each line of a file or standard input to a source as a record."),
+    "compare": ("compare", "Show where a shadow's outputs differ from its stage's."),
     "tap": ("tap", "Show records as transforms and sinks receive them."),
     "logs": ("logs", "Show the recent log lines of a pipeline or of one stage."),
     "pause": ("pause", "Stop a pipeline's sources, and let its in-flight records drain."),
@@ -147,7 +148,7 @@ Exit codes:
   3    the resource does not exist
   4    a router, leader, sidecar or store is unavailable; nothing was changed
   5    the outcome is unknown: check, then retry
-  6    conveyor plan: an apply would change something
+  6    conveyor plan: an apply would change something; compare: outputs differ
   70   internal error in Conveyor
   130  interrupted""",
 )

@@ -91,6 +91,9 @@ control.v1.RouterAdmin/ResetState oA oA
 control.v1.RouterAdmin/WatchEvents roA roA
 control.v1.Settings/ChangeSettings A oA
 control.v1.Settings/ListSettings A roA
+control.v1.ShadowDirectory/FindShadow sroA sroA
+control.v1.Shadows/CallShadow s s
+control.v1.Shadows/ReadComparison roA roA
 control.v1.SidecarService/DeregisterSidecar s s
 control.v1.SidecarService/DescribeLinks sb s
 control.v1.SidecarService/DrainSidecar sofA soA

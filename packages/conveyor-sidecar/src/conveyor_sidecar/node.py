@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Any
 from conveyor_config import LiveSettings, SidecarSettings
 from conveyor_grpc.channel import LeaderChannel
 from conveyor_grpc.clients import CheckpointClient, SidecarClient
+from conveyor_grpc.clients.shadows import ShadowsClient
 from conveyor_grpc.errors import ListenError
 from conveyor_grpc.health_port import health_port
 from conveyor_grpc.settings_service import SERVICE as SETTINGS_SERVICE
@@ -35,6 +36,7 @@ from conveyor_grpc.wire import sidecar_pb2, table_pb2
 from conveyor_grpc.wire.accounts_pb2_grpc import add_AccountsServicer_to_server
 from conveyor_grpc.wire.connector_checks_pb2_grpc import add_ConnectorChecksServicer_to_server
 from conveyor_grpc.wire.settings_pb2_grpc import add_SettingsServicer_to_server
+from conveyor_grpc.wire.shadows_pb2_grpc import add_ShadowsServicer_to_server
 from conveyor_grpc.wire.stage_logs_pb2_grpc import add_StageLogsServicer_to_server
 from conveyor_grpc.wire.taps_pb2_grpc import add_TapsServicer_to_server
 from conveyor_registry.model.load_balancing import labels_for
@@ -82,6 +84,9 @@ from conveyor_sidecar.record_taps import RecordTaps
 from conveyor_sidecar.record_traces import RecordTraces
 from conveyor_sidecar.routing import ClientPool, LocalRouter, RemoteRouter, RoutingTable, translate
 from conveyor_sidecar.routing.stream_dialer import in_the_clear
+from conveyor_sidecar.shadows.directory import Directory
+from conveyor_sidecar.shadows.service import SERVICE as SHADOWS_SERVICE
+from conveyor_sidecar.shadows.service import Shadows
 from conveyor_sidecar.spool import Spool
 from conveyor_sidecar.stage_states import SERVICE as STATES_SERVICE
 from conveyor_sidecar.stage_states import StageStates
@@ -277,7 +282,7 @@ class SidecarNode:
         settings, sidecar_id = self._settings, self._identity.sidecar_id
         limits, security = settings.data_plane, self._security
         streams = StreamLimits(limits.max_message_size) if limits.stream_carrier else None
-        self._open_pools(stack)
+        self._services, self._peers = self._open_pools(stack)
         self._join_cluster(stack, channel)
         self._letters = DeadLetters(
             self._directory.dead_letters,
@@ -303,6 +308,7 @@ class SidecarNode:
         )
         stack.push_async_callback(self._local.close)
         self._collect_logs(stack)
+        self._open_shadows(stack, channel)
         self._remote = RemoteRouter(
             self._peers,
             self._post,
@@ -332,6 +338,14 @@ class SidecarNode:
         self._local_processes = self._look_around()
         self._live.on_change(self._on_settings)
 
+    def _open_shadows(self, stack: AsyncExitStack, channel: LeaderChannel) -> None:
+        directory = Directory(ShadowsClient(channel, timeout_s=2).find)
+        sidecar_id, pools = self._identity.sidecar_id, self._open_pools(stack)
+        self._shadows = Shadows(
+            sidecar_id, self._local, directory, pools, lambda: self._demand.high
+        )
+        stack.push_async_callback(self._shadows.close)
+
     def _collect_logs(self, stack: AsyncExitStack) -> None:
         """Collect each stage's log lines from its service, its failed calls and this process."""
         self._logs = StageLogs(self._identity.sidecar_id)
@@ -354,6 +368,7 @@ class SidecarNode:
         accounts = AccountsServicer(lambda: self._heartbeat(revision_applied=0), traces)
         server.add(ACCOUNTS_SERVICE, accounts, add_AccountsServicer_to_server)
         server.add(TAPS_SERVICE, self._taps, add_TapsServicer_to_server)
+        server.add(SHADOWS_SERVICE, self._shadows, add_ShadowsServicer_to_server)
         server.add(LOGS_SERVICE, self._logs, add_StageLogsServicer_to_server)
         states = StageStates(lambda: self._local_processes.processes, self._token)
         server.add(STATES_SERVICE, states, add_StageStateServicer_to_server)
@@ -367,26 +382,27 @@ class SidecarNode:
         live = SettingsServicer(self._live)
         server.add(SETTINGS_SERVICE, live, add_SettingsServicer_to_server)
 
-    def _open_pools(self, stack: AsyncExitStack) -> None:
+    def _open_pools(self, stack: AsyncExitStack) -> tuple[ClientPool, ClientPool]:
         """Create the connection pools for local services and for peers."""
         limits, security = self._settings.data_plane, self._security
         # No keepalive: third-party servers may disconnect clients that ping, and the death of a
         # local process is detected without it.
-        self._services = ClientPool(
+        services = ClientPool(
             message_bytes_max=limits.max_message_size,
             keepalive_ms=None,
             http2_client=limits.http2_client,
             token=partial(token_for, token=self._token),
             pinned_only=True,
         )
-        stack.push_async_callback(self._services.close)
-        self._peers = ClientPool(
+        stack.push_async_callback(services.close)
+        peers = ClientPool(
             message_bytes_max=limits.max_message_size,
             http2_client=limits.http2_client,
             security=in_the_clear if security is None else security.calls,
             token=self._token_for_peer,
         )
-        stack.push_async_callback(self._peers.close)
+        stack.push_async_callback(peers.close)
+        return services, peers
 
     def _token_for_peer(self, endpoint: str) -> str:
         """Return the local token for a plaintext peer on this machine, which requires it."""
@@ -576,6 +592,7 @@ class SidecarNode:
         await self._local.look_again()
         await self._services.retain(self._table.routes.service_endpoints)
         await self._peers.retain(self._table.routes.peer_endpoints)
+        await self._shadows.close_unused()
         self._local.found(self._local_processes.processes)
         self._restore(self._registrar.second_chances)
         timeout_s = _CONFLICT_HEARTBEATS * self._settings.heartbeat_interval_secs
@@ -621,6 +638,7 @@ class SidecarNode:
             self._table.swap(new)
             self._local.update(new.services)
             self._logs.on_routes(new)
+            self._shadows.on_routes(new)
             self._log_followers.follow(new.service_endpoints)
             self._post(events.TableChanged(new.table))
         if not self._draining:
@@ -658,7 +676,11 @@ class SidecarNode:
 
     def _statistics(self) -> EngineStatistics | None:
         now_ms = int(asyncio.get_running_loop().time() * 1000)
-        return None if self._engine is None else self._engine.statistics(now_ms)
+        return (
+            None
+            if self._engine is None
+            else self._shadows.add_reports(self._engine.statistics(now_ms))
+        )
 
     def _shell_statistics(self) -> dict[str, float]:
         """Return the values counted outside the engine, by metric name."""

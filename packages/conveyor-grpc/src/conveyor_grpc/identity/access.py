@@ -88,6 +88,8 @@ _SERVICES: Mapping[str, Mapping[str, frozenset[Role]]] = {
     },
     "conveyor.control.v1.Accounts": {"ReadAccounts": _READERS, "TraceRecord": _READERS},
     "conveyor.control.v1.StageLogs": {"ReadLogs": _READERS},
+    "conveyor.control.v1.ShadowDirectory": {"FindShadow": _SIDECARS | _READERS},
+    "conveyor.control.v1.Shadows": {"CallShadow": _SIDECARS, "ReadComparison": _READERS},
     "conveyor.control.v1.Taps": {"Tap": _READERS},
     "conveyor.control.v1.ConnectorChecks": {"Check": _OPERATORS},
     "conveyor.control.v1.Settings": {"ListSettings": _READERS, "ChangeSettings": _OPERATORS},

@@ -47,6 +47,7 @@ from conveyor_registry.model.rate_limit import RateLimit, RateLimitGroup
 from conveyor_registry.model.scaling import AutoscalePolicy, RebalancePolicy
 from conveyor_registry.model.service import ServiceDocument
 from conveyor_registry.model.service_kind import ServiceKind
+from conveyor_registry.model.shadow import ShadowPolicy
 from conveyor_registry.model.shared_parts import one_object
 from conveyor_registry.model.units import Count, DurationMs, Flag, Within
 
@@ -165,6 +166,10 @@ class Stage(ManifestPart):
     rate_limit_group: RateLimitGroup | None = None
     """Name under which stages of any pipeline in the namespace share one `rateLimit`. If their
     rates differ, the lowest applies.
+    """
+    shadow: ShadowPolicy | None = None
+    """For stateless transforms, another version that receives copies of the records, for `conveyor
+    compare`. Requires `version`.
     """
     cache_ms: Annotated[DurationMs, Within("0ms", "1d")] | None = None
     """For lookups, how long a result is reused for later records with the same key. If unset,

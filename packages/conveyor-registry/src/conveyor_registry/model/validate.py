@@ -27,6 +27,7 @@ from conveyor_registry.model.secret_references import check_config
 from conveyor_registry.model.service import ServiceDocument, ServiceSpec, ServiceTraits
 from conveyor_registry.model.service_kind import ServiceKind
 from conveyor_registry.model.service_names import ServiceNames
+from conveyor_registry.model.shadow_checks import check_shadows
 from conveyor_registry.model.units import format_duration
 
 NO_ENDPOINT = (
@@ -67,6 +68,7 @@ def check_meaning(pipeline: Pipeline) -> list[Problem]:
             *_check_idle_keys(pipeline),
             *_check_order(pipeline, graph),
             *check_load_balancing(pipeline),
+            *check_shadows(pipeline),
             *_check_shape(pipeline, graph),
         ]
     return problems

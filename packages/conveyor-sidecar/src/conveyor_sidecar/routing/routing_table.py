@@ -20,6 +20,7 @@ from dataclasses import dataclass, field, replace
 from conveyor_grpc.convert.positions import cuts_of
 from conveyor_grpc.wire import table_pb2
 from conveyor_registry import model
+from conveyor_registry.core.shadows import Shadow, shadow_of
 from conveyor_registry.model.storage_ids import identity
 from conveyor_sidecar.core import table as routes
 from conveyor_sidecar.core.stage.quarantine import Quarantine
@@ -88,6 +89,7 @@ class StageFacts:
     table_output: routes.TableOutput = routes.TableOutput.ROWS
     origin: str = ""
     """For a source, the input to which its positions belong, or an empty string if unknown."""
+    shadow: Shadow | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -237,6 +239,7 @@ def _part(
             renamed=renamed,
             table_output=built.table_output,
             origin=entry.origins.get(stage.id, ""),
+            shadow=shadow_of(stage, document, entry.incarnation),
         )
     letters = pipeline.spec.dead_letters
     return Part(
