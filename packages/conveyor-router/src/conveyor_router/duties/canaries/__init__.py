@@ -1,0 +1,1 @@
+"""Judges canaries, records the verdicts, and reports their state."""
