@@ -117,7 +117,14 @@ EXAMPLES = (
         pipeline_id="p", expected_version=2, storage_ids={"b": "a", "a": "a.9"}, renames={"a": "b"}
     ),
     C.SetStageHosts(pipeline_id="p", hosts={"in": ("pod-a",)}),
+    C.SetStageCanaries(
+        pipeline_id="p",
+        expected_version=2,
+        canaries={"t": {"stable": "1", "version": "2", "started_ms": 5}},
+    ),
     C.SetStageOrigins(pipeline_id="p", origins={"in": "kafka:orders"}),
+    C.CommitGroupOffsets(group_id="shop~g", member_id="m", generation=1, offsets={"a": 9}),
+    C.ResetGroupOffsets(group_id="g", generation=2, offsets={"a": 0, "b": None}),
 )
 
 

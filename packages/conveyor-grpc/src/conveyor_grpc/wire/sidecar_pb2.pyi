@@ -876,6 +876,7 @@ class StageCounters(_message.Message):
     BACKLOG_FIELD_NUMBER: _builtins.int
     CALLS_FAILED_FIELD_NUMBER: _builtins.int
     LATENCY_FIELD_NUMBER: _builtins.int
+    TRIAL_FIELD_NUMBER: _builtins.int
     POLICIES_FIELD_NUMBER: _builtins.int
     BUSY_MS_FIELD_NUMBER: _builtins.int
     SETTLED_FIELD_NUMBER: _builtins.int
@@ -949,6 +950,10 @@ class StageCounters(_message.Message):
         """The current watermark. Unset if not reported."""
 
     @_builtins.property
+    def trial(self) -> Global___TrialTally:
+        """Unset if the stage has had no canary."""
+
+    @_builtins.property
     def policies(self) -> _containers.RepeatedCompositeFieldContainer[_policy_report_pb2.PolicyReport]:
         """Gauge: the state of its routing policies."""
 
@@ -986,13 +991,14 @@ class StageCounters(_message.Message):
         backlog: _builtins.int | None = ...,
         calls_failed: _builtins.int = ...,
         latency: _builtins.bytes = ...,
+        trial: Global___TrialTally | None = ...,
         policies: _abc.Iterable[_policy_report_pb2.PolicyReport] | None = ...,
         busy_ms: _builtins.int | None = ...,
         settled: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_backlog", b"_backlog", "_busy_ms", b"_busy_ms", "backlog", b"backlog", "busy_ms", b"busy_ms", "watermark", b"watermark"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_backlog", b"_backlog", "_busy_ms", b"_busy_ms", "backlog", b"backlog", "busy_ms", b"busy_ms", "trial", b"trial", "watermark", b"watermark"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backlog", b"_backlog", "_busy_ms", b"_busy_ms", "backlog", b"backlog", "busy_ms", b"busy_ms", "bytes_in", b"bytes_in", "bytes_out", b"bytes_out", "calls", b"calls", "calls_failed", b"calls_failed", "calls_open", b"calls_open", "credit_wait_ms", b"credit_wait_ms", "cut_wait_ms", b"cut_wait_ms", "dead_lettered", b"dead_lettered", "deserted", b"deserted", "dropped", b"dropped", "duplicates", b"duplicates", "filtered", b"filtered", "last_error", b"last_error", "latency", b"latency", "letters_refused", b"letters_refused", "oldest_call_ms", b"oldest_call_ms", "oldest_open_ms", b"oldest_open_ms", "open_bytes", b"open_bytes", "open_records", b"open_records", "pipeline", b"pipeline", "policies", b"policies", "put_off", b"put_off", "records_in", b"records_in", "records_out", b"records_out", "released", b"released", "retried", b"retried", "settled", b"settled", "stage", b"stage", "stalled_ms", b"stalled_ms", "uncommitted", b"uncommitted", "unread", b"unread", "watermark", b"watermark"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backlog", b"_backlog", "_busy_ms", b"_busy_ms", "backlog", b"backlog", "busy_ms", b"busy_ms", "bytes_in", b"bytes_in", "bytes_out", b"bytes_out", "calls", b"calls", "calls_failed", b"calls_failed", "calls_open", b"calls_open", "credit_wait_ms", b"credit_wait_ms", "cut_wait_ms", b"cut_wait_ms", "dead_lettered", b"dead_lettered", "deserted", b"deserted", "dropped", b"dropped", "duplicates", b"duplicates", "filtered", b"filtered", "last_error", b"last_error", "latency", b"latency", "letters_refused", b"letters_refused", "oldest_call_ms", b"oldest_call_ms", "oldest_open_ms", b"oldest_open_ms", "open_bytes", b"open_bytes", "open_records", b"open_records", "pipeline", b"pipeline", "policies", b"policies", "put_off", b"put_off", "records_in", b"records_in", "records_out", b"records_out", "released", b"released", "retried", b"retried", "settled", b"settled", "stage", b"stage", "stalled_ms", b"stalled_ms", "trial", b"trial", "uncommitted", b"uncommitted", "unread", b"unread", "watermark", b"watermark"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__backlog: _TypeAlias = _typing.Literal["backlog"]  # noqa: Y015
     _WhichOneofArgType__backlog: _TypeAlias = _typing.Literal["_backlog", b"_backlog"]  # noqa: Y015
@@ -1004,6 +1010,82 @@ class StageCounters(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__busy_ms) -> _WhichOneofReturnType__busy_ms | None: ...
 
 Global___StageCounters: _TypeAlias = StageCounters  # noqa: Y015
+
+@_typing.final
+class TrialTally(_message.Message):
+    """The call results of a stage on one sidecar, since the trial of its canary began."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TRIAL_FIELD_NUMBER: _builtins.int
+    STABLE_FIELD_NUMBER: _builtins.int
+    CANARY_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    trial: _builtins.int
+    """As in `TablePipeline.trials`."""
+    error: _builtins.str
+    """The canary's latest error."""
+    @_builtins.property
+    def stable(self) -> Global___CallTally: ...
+    @_builtins.property
+    def canary(self) -> Global___CallTally: ...
+    def __init__(
+        self,
+        *,
+        trial: _builtins.int = ...,
+        stable: Global___CallTally | None = ...,
+        canary: Global___CallTally | None = ...,
+        error: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["canary", b"canary", "stable", b"stable"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["canary", b"canary", "error", b"error", "stable", b"stable", "trial", b"trial"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TrialTally: _TypeAlias = TrialTally  # noqa: Y015
+
+@_typing.final
+class CallTally(_message.Message):
+    """See `conveyor_sdk.carrier.call_tally`."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CALLS_FIELD_NUMBER: _builtins.int
+    RECORDS_FIELD_NUMBER: _builtins.int
+    FAILED_FIELD_NUMBER: _builtins.int
+    FAILED_CALLS_FIELD_NUMBER: _builtins.int
+    CRASHES_FIELD_NUMBER: _builtins.int
+    TIMED_CALLS_FIELD_NUMBER: _builtins.int
+    LOG_MS_FIELD_NUMBER: _builtins.int
+    LOG_RECORDS_FIELD_NUMBER: _builtins.int
+    calls: _builtins.int
+    records: _builtins.int
+    failed: _builtins.int
+    failed_calls: _builtins.int
+    crashes: _builtins.int
+    timed_calls: _builtins.int
+    log_ms: _builtins.float
+    log_records: _builtins.float
+    def __init__(
+        self,
+        *,
+        calls: _builtins.int = ...,
+        records: _builtins.int = ...,
+        failed: _builtins.int = ...,
+        failed_calls: _builtins.int = ...,
+        crashes: _builtins.int = ...,
+        timed_calls: _builtins.int = ...,
+        log_ms: _builtins.float = ...,
+        log_records: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "crashes", b"crashes", "failed", b"failed", "failed_calls", b"failed_calls", "log_ms", b"log_ms", "log_records", b"log_records", "records", b"records", "timed_calls", b"timed_calls"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CallTally: _TypeAlias = CallTally  # noqa: Y015
 
 @_typing.final
 class StageWatermark(_message.Message):

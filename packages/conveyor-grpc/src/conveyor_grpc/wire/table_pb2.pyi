@@ -141,6 +141,26 @@ class TablePipeline(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class TrialsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     PIPELINE_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     MANIFEST_FIELD_NUMBER: _builtins.int
@@ -156,6 +176,7 @@ class TablePipeline(_message.Message):
     TABLE_STAGES_FIELD_NUMBER: _builtins.int
     HOSTED_FIELD_NUMBER: _builtins.int
     ORIGINS_FIELD_NUMBER: _builtins.int
+    TRIALS_FIELD_NUMBER: _builtins.int
     pipeline: _builtins.str
     """"namespace/name"."""
     version: _builtins.int
@@ -209,6 +230,10 @@ class TablePipeline(_message.Message):
     def origins(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """The `ServiceDescription.origin` that the positions belong to, by source stage."""
 
+    @_builtins.property
+    def trials(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """The ID of the trial, for each stage whose canary has no verdict yet."""
+
     def __init__(
         self,
         *,
@@ -227,10 +252,11 @@ class TablePipeline(_message.Message):
         table_stages: _abc.Iterable[_builtins.str] | None = ...,
         hosted: _abc.Iterable[Global___HostedStage] | None = ...,
         origins: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        trials: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["databases", b"databases", "documents", b"documents", "hosted", b"hosted", "incarnation", b"incarnation", "instances", b"instances", "manifest", b"manifest", "origins", b"origins", "partitions", b"partitions", "phase", b"phase", "pipeline", b"pipeline", "quarantine", b"quarantine", "seeks", b"seeks", "storage_ids", b"storage_ids", "table_stages", b"table_stages", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["databases", b"databases", "documents", b"documents", "hosted", b"hosted", "incarnation", b"incarnation", "instances", b"instances", "manifest", b"manifest", "origins", b"origins", "partitions", b"partitions", "phase", b"phase", "pipeline", b"pipeline", "quarantine", b"quarantine", "seeks", b"seeks", "storage_ids", b"storage_ids", "table_stages", b"table_stages", "trials", b"trials", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -344,6 +370,7 @@ class StageInstance(_message.Message):
     HEALTH_FIELD_NUMBER: _builtins.int
     LEAVING_FIELD_NUMBER: _builtins.int
     DESERTED_FIELD_NUMBER: _builtins.int
+    CANARY_FIELD_NUMBER: _builtins.int
     ZONE_FIELD_NUMBER: _builtins.int
     WEIGHT_FIELD_NUMBER: _builtins.int
     stage: _builtins.str
@@ -362,6 +389,8 @@ class StageInstance(_message.Message):
     """Its sidecar is draining, so it takes no new work that another instance can do."""
     deserted: _builtins.bool
     """Its service is gone and has not been replaced yet."""
+    canary: _builtins.bool
+    """It runs the version that is on trial, and returns the records that it fails."""
     zone: _builtins.str
     """Empty if it has none."""
     weight: _builtins.int
@@ -383,12 +412,13 @@ class StageInstance(_message.Message):
         health: _registry_pb2.ServiceHealth.ValueType = ...,
         leaving: _builtins.bool = ...,
         deserted: _builtins.bool = ...,
+        canary: _builtins.bool = ...,
         zone: _builtins.str = ...,
         weight: _builtins.int | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_weight", b"_weight", "capabilities", b"capabilities", "weight", b"weight"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_weight", b"_weight", "boot_id", b"boot_id", "capabilities", b"capabilities", "deserted", b"deserted", "health", b"health", "index", b"index", "leaving", b"leaving", "service_endpoint", b"service_endpoint", "service_id", b"service_id", "sidecar_endpoint", b"sidecar_endpoint", "sidecar_id", b"sidecar_id", "stage", b"stage", "term", b"term", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_weight", b"_weight", "boot_id", b"boot_id", "canary", b"canary", "capabilities", b"capabilities", "deserted", b"deserted", "health", b"health", "index", b"index", "leaving", b"leaving", "service_endpoint", b"service_endpoint", "service_id", b"service_id", "sidecar_endpoint", b"sidecar_endpoint", "sidecar_id", b"sidecar_id", "stage", b"stage", "term", b"term", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__weight: _TypeAlias = _typing.Literal["weight"]  # noqa: Y015
     _WhichOneofArgType__weight: _TypeAlias = _typing.Literal["_weight", b"_weight"]  # noqa: Y015

@@ -104,6 +104,7 @@ RULES: Mapping[type[RouterCommand], Rule] = {
     c.SetPipelinePhase: pipelines.set_pipeline_phase,
     c.SetStageDatabases: pipelines.set_stage_databases,
     c.SetStageHosts: pipelines.set_stage_hosts,
+    c.SetStageCanaries: pipelines.set_stage_canaries,
     c.SetStageOrigins: pipelines.set_stage_origins,
     c.SetStageStorage: stage_storage.set_stage_storage,
     c.AssignPipeline: pipelines.assign_pipeline,

@@ -59,7 +59,7 @@ from conveyor_raft.router.parts import (
     StageSlot,
     Text,
 )
-from conveyor_raft.router.records import PipelinePhase, ServiceHealth
+from conveyor_raft.router.records import CanaryRecord, PipelinePhase, ServiceHealth
 from conveyor_raft.router.unreadable import UnknownCommand, why_unknown
 
 VERSION: Literal[1] = 1
@@ -99,6 +99,7 @@ class RouterCommand(Part):
         SetPipelinePhase: ClassVar[type[SetPipelinePhase]]
         SetStageDatabases: ClassVar[type[SetStageDatabases]]
         SetStageHosts: ClassVar[type[SetStageHosts]]
+        SetStageCanaries: ClassVar[type[SetStageCanaries]]
         SetStageOrigins: ClassVar[type[SetStageOrigins]]
         SetStageStorage: ClassVar[type[SetStageStorage]]
         AssignPipelineToSidecar: ClassVar[type[AssignPipeline]]
@@ -363,6 +364,14 @@ class SetStageOrigins(OfPipeline, RouterCommand):
     origins: Annotated[dict[Name, Text], Field(max_length=BATCH_MAX)]
 
 
+class SetStageCanaries(OfPipeline, RouterCommand):
+    """Replace the trials of the pipeline's canaries."""
+
+    kind: Literal["set_stage_canaries"] = "set_stage_canaries"
+    expected_version: Count
+    canaries: Annotated[dict[Name, CanaryRecord], Field(max_length=BATCH_MAX)]
+
+
 class SetStageStorage(OfPipeline, RouterCommand):
     """Change the storage IDs of some stages, and move the records of renamed ones.
 
@@ -598,6 +607,7 @@ SingleCommand = Annotated[
     | SetStageDatabases
     | SetStageHosts
     | SetStageOrigins
+    | SetStageCanaries
     | SetStageStorage
     | AssignPipeline
     | RevokePipeline

@@ -81,6 +81,7 @@ COMMANDS: Mapping[str, int] = {
     "revoke_identity": 2,
     "set_stage_databases": 2,
     "set_stage_storage": 3,
+    "set_stage_canaries": 3,
     "commit_group_offsets": 3,
     "reset_group_offsets": 3,
     "set_stage_hosts": CONNECTORS,
@@ -134,6 +135,8 @@ A router that cannot read the manifest would assign its stages to any service wi
 
 STAGE_KEYS: Mapping[str, int] = {
     "renamedFrom": 3,
+    "version": 3,
+    "canary": 3,
     "autoscale": 3,
     "rebalance": 3,
     "rateLimit": 3,
@@ -157,6 +160,7 @@ RECORD_FIELDS: Mapping[str, int] = {
     "services.no_partitions": 3,
     "pipelines.databases": 2,
     "pipelines.storage_ids": 3,
+    "pipelines.canaries": 3,
     "services.accepts_tables": 3,
     "pipelines.table_stages": 3,
     "sidecars.host": CONNECTORS,

@@ -42,7 +42,7 @@ def level_in_use(state: RouterState) -> int:
     """Return a lower bound on the level that every member needed to reach this state."""
     if any(one.lease_ms for group in state.groups.values() for one in group.members):
         return levels.RECORD_FIELDS["groups.members.lease_ms"]
-    if any(one.storage_ids for one in state.pipelines.values()):
+    if any(one.storage_ids or one.canaries for one in state.pipelines.values()):
         return levels.COMMANDS["set_stage_storage"]
     if any(one.hosts or one.origins for one in state.pipelines.values()) or any(
         one.host for one in state.sidecars.values()

@@ -24,6 +24,7 @@ from conveyor_raft.router.commands import (
     RevokeSourcePartitions,
     SeekPartitions,
     SetPipelinePhase,
+    SetStageCanaries,
     SetStageDatabases,
     SetStageHosts,
     SetStageOrigins,
@@ -218,6 +219,15 @@ def set_stage_origins(state: RouterState, command: SetStageOrigins, moment: Mome
     """Update the origins of the pipeline's sources."""
     old = _known(state, command.pipeline_id)
     state.put(replace(old, origins=dict(sorted({**old.origins, **command.origins}.items()))))
+    return Outcome()
+
+
+def set_stage_canaries(state: RouterState, command: SetStageCanaries, moment: Moment) -> Outcome:
+    """Replace the trials of the pipeline's canaries, unless its manifest has changed."""
+    old = _known(state, command.pipeline_id)
+    if old.version != command.expected_version:
+        raise CommandRejected("conflict", f"pipeline {old.pipeline_id!r} was changed; retry")
+    state.put(replace(old, canaries=dict(sorted(command.canaries.items()))))
     return Outcome()
 
 

@@ -20,7 +20,7 @@ from enum import StrEnum
 from functools import lru_cache
 from typing import Annotated, ClassVar
 
-from pydantic import AfterValidator, ConfigDict
+from pydantic import AfterValidator, ConfigDict, Field
 
 BINARY = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")
 """Encodes bytes as base64 in JSON."""
@@ -204,6 +204,25 @@ class ManifestRecord:
     __pydantic_config__: ClassVar[ConfigDict] = BINARY
 
 
+class CanaryPhase(StrEnum):
+    """Whether a canary is still on trial, or its verdict."""
+
+    RUNNING = "running"
+    PROMOTED = "promoted"
+    ROLLED_BACK = "rolled-back"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CanaryRecord:
+    """The trial of a service version against the stable one. `started_ms` identifies it."""
+
+    stable: Annotated[str, Field(max_length=256)]
+    version: Annotated[str, Field(max_length=256)]
+    started_ms: int
+    phase: CanaryPhase = CanaryPhase.RUNNING
+    reason: Annotated[str, Field(max_length=1_024)] = ""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PipelineRecord:
     """One applied pipeline and its phase."""
@@ -227,6 +246,8 @@ class PipelineRecord:
     """For each connector stage, the sidecars whose hosts run its service."""
     origins: Mapping[str, str] = field(default_factory=dict)
     """For each source stage, the input that its positions belong to."""
+    canaries: Mapping[str, CanaryRecord] = field(default_factory=dict)
+    """For each stage with a canary, its trial."""
     created_ms: int = 0
     updated_ms: int = 0
     revision: int = 0

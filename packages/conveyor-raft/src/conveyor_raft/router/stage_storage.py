@@ -43,6 +43,7 @@ def set_stage_storage(state: RouterState, command: SetStageStorage, moment: Mome
             pipeline,
             storage_ids={key: one for key, one in merged if key != one},
             hosts=_renamed(pipeline.hosts, command.renames),
+            canaries=_renamed(pipeline.canaries, command.renames),
             origins=_renamed(pipeline.origins, command.renames),
         )
     )

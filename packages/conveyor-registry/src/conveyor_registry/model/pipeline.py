@@ -14,6 +14,7 @@ from typing import Annotated, Any, ClassVar, Literal, NamedTuple, Self
 from pydantic import ConfigDict, Field, WithJsonSchema, field_validator, model_validator
 from pydantic_core import PydanticCustomError
 
+from conveyor_registry.model.canary import CanaryPolicy, ServiceVersion
 from conveyor_registry.model.config_values import NestedConfig, nested_keys
 from conveyor_registry.model.document import Absent, Document
 from conveyor_registry.model.load_balancing import LoadBalancing
@@ -137,6 +138,14 @@ class Stage(ManifestPart):
     """
     load_balancing: LoadBalancing | None = None
     """How records, keys or source partitions are divided among the instances."""
+    version: ServiceVersion | None = None
+    """Use only instances of the service that report this version; `""` selects those that report
+    none. If unset, the stage uses every version.
+    """
+    canary: CanaryPolicy | None = None
+    """Send a share of the records to another version of the service, and promote it or roll it
+    back by its error rate and latency. Requires `version`.
+    """
     match: HostMatch | None = None
     """For connectors, the hosts that may run the stage. Its labels override those of the service
     document key by key.

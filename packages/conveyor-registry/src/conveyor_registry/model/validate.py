@@ -12,6 +12,7 @@ an error: effectively-once and exactly-once depend on what the services declare.
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
+from conveyor_registry.model.canary_checks import check_canaries, check_version
 from conveyor_registry.model.config_values import nested_keys
 from conveyor_registry.model.connectors import service_name
 from conveyor_registry.model.document import DOCUMENT_BYTES_MAX, check_config_size
@@ -65,6 +66,7 @@ def check_meaning(pipeline: Pipeline) -> list[Problem]:
             *_check_renames(pipeline),
             *_check_edges(pipeline),
             *_check_losses(pipeline),
+            *check_canaries(pipeline),
             *_check_idle_keys(pipeline),
             *_check_order(pipeline, graph),
             *check_load_balancing(pipeline),
@@ -164,6 +166,7 @@ def check_services(
     problems: list[Problem] = []
     for index, stage in enumerate(pipeline.stages):
         problems += check_stage_config(stage, index, known.document(stage))
+        problems += check_version(stage, index, known.document(stage))
         if not known.has(stage):
             problems.append(_absence(pipeline.namespace, stage, index, names))
         problems += _check_promise(pipeline, stage, index, known)
