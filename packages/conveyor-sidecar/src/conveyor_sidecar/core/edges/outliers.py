@@ -6,6 +6,9 @@ failure. An instance that fails most of its records while the others do not is e
 aside"). It then gets an occasional single record as a probe, until one is acknowledged. At most
 `SHARE` of the instances are ejected at once, because a widespread failure has another cause and the
 remaining instances could not carry the load.
+
+An instance *flaps* if it is ejected again soon after it was reinstated. Each flap doubles the time
+for which it stays ejected, whatever it acknowledges meanwhile.
 """
 
 from __future__ import annotations
@@ -24,6 +27,9 @@ WORSE = 4
 SHARE = 0.5
 """The maximum fraction of instances that are ejected at once."""
 PROBE_MIN_MS, PROBE_MAX_MS = 1_000, 30_000
+STABLE_MS = 60_000
+"""An instance that has served this long since it was reinstated no longer counts as flapping."""
+DAMPING_MAX_MS = 60_000
 
 
 @dataclass(slots=True)
@@ -37,6 +43,15 @@ class _Record:
     probe_ms: int = 0
     probed: bool = False
     reason: str = ""
+    reinstated_ms: int | None = None
+    penalty_ms: int = 0
+    damped_until_ms: int = 0
+
+    def eject(self, now_ms: int) -> None:
+        flaps = self.reinstated_ms is not None and now_ms - self.reinstated_ms < STABLE_MS
+        self.penalty_ms = min(2 * self.penalty_ms, DAMPING_MAX_MS) if flaps else PROBE_MIN_MS
+        self.wait_ms, self.probe_ms = PROBE_MIN_MS, now_ms + self.penalty_ms
+        self.damped_until_ms, self.probed = self.probe_ms if flaps else 0, False
 
     def age(self, now_ms: int) -> None:
         share = 0.5 ** ((now_ms - self.since_ms) / HALF_LIFE_MS)
@@ -56,7 +71,11 @@ class Outliers:
     @property
     def set_aside(self) -> dict[int, str]:
         """The ejected instances, each with its latest failure."""
-        return {index: one.reason for index, one in self._known.items() if one.wait_ms}
+        return {
+            index: f"{one.reason} (flapping)" if one.damped_until_ms else one.reason
+            for index, one in self._known.items()
+            if one.wait_ms
+        }
 
     def keep_only(self, instances: Collection[int]) -> None:
         """Drop the state of all other instances."""
@@ -67,10 +86,11 @@ class Outliers:
         self._known.pop(instance, None)
 
     def ended(self, instance: int, records: int, now_ms: int) -> None:
-        """Count acknowledged records. This reinstates an ejected instance."""
+        """Count acknowledged records. This reinstates an ejected instance, unless it is damped."""
         known = self._of(instance, now_ms)
-        if known.wait_ms:
+        if known.wait_ms and now_ms >= known.damped_until_ms:
             known.failed = known.wait_ms = 0
+            known.reinstated_ms = now_ms
         known.ended += records
 
     def failed(self, instance: int, records: int, reason: str, now_ms: int) -> bool:
@@ -86,8 +106,7 @@ class Outliers:
             return False
         if not self._stands_out(instance, now_ms):
             return False
-        known.wait_ms = PROBE_MIN_MS
-        known.probe_ms = now_ms + known.wait_ms
+        known.eject(now_ms)
         return True
 
     def eject(self, instance: int, instances: int, reason: str, now_ms: int) -> bool:
@@ -95,8 +114,8 @@ class Outliers:
         known = self._of(instance, now_ms)
         if known.wait_ms or len(self.set_aside) + 1 > SHARE * instances:
             return False
-        known.reason, known.wait_ms = reason, PROBE_MIN_MS
-        known.probe_ms = now_ms + known.wait_ms
+        known.reason = reason
+        known.eject(now_ms)
         return True
 
     def may_have(self, instance: int, present: Iterable[int]) -> bool:

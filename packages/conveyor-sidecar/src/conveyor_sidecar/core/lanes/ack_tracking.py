@@ -124,6 +124,7 @@ class TrackedFrame:
         ended: Whether the consumer has acknowledged them. They are still retained until earlier
             frames are acknowledged.
         tried: The numbers of the consumer instances at which they have failed.
+        is_held: Whether the circuit breaker has kept them out of the dead letters.
     """
 
     __slots__ = (
@@ -131,6 +132,7 @@ class TrackedFrame:
         "attempt",
         "ended",
         "frame",
+        "is_held",
         "refusals",
         "since_ms",
         "suspicion",
@@ -146,7 +148,7 @@ class TrackedFrame:
         self.refusals = refusals
         self.since_ms = 0
         self.suspicion: Suspicion | None = None
-        self.ended = False
+        self.ended = self.is_held = False
         self.tried: frozenset[int] = frozenset()
 
     @property
@@ -162,7 +164,7 @@ class TrackedFrame:
         for ack in self.acks:
             ack.pending += 1
         made = TrackedFrame(frame, self.acks, attempt, refusals)
-        made.since_ms, made.tried = self.since_ms, self.tried
+        made.since_ms, made.tried, made.is_held = self.since_ms, self.tried, self.is_held
         return made
 
     def report(self, dead_letters: Set[SourceRecord] = _NONE, *, unknown: bool = False) -> None:

@@ -97,6 +97,39 @@ class KeyOrderQueue:
         for tracked in self._fresh:
             self._count_fresh(tracked, 1)
 
+    def remove_unordered(self, take: Callable[[TrackedFrame], bool]) -> None:
+        """Offer each unordered frame to `take`, and remove those that it accepts."""
+        for _ in range(len(self._fresh)):
+            tracked = self._fresh.popleft()
+            if not tracked.frame.key_hashes_column and take(tracked):
+                self._count_fresh(tracked, -1)
+            else:
+                self._fresh.append(tracked)
+
+    def take_newest(self) -> TrackedFrame | None:
+        """Dispatch the last record that need not wait, among those with the fewest attempts."""
+        blocked = set(self._taken)
+        newest, place = None, 0
+        for tracked in self.tracked_frames:
+            turns = tracked.frame.key_hashes
+            ready = tracked.frame.count - 1 if turns is None else None
+            for index, turn in enumerate(turns or ()):
+                if turn not in blocked:
+                    blocked.add(turn)
+                    ready = index
+            if ready is not None and (newest is None or tracked.attempt <= newest.attempt):
+                newest, place = tracked, ready
+        if newest is None:
+            return None
+        found = newest.fork(newest.frame.select([place]), newest.attempt, newest.refusals)
+        if newest.suspicion is not None and newest.frame.count > 1:
+            newest.suspicion = newest.suspicion.of_part()
+        found.suspicion = newest.suspicion
+        self.remove({newest: [place]})
+        self.take(found.frame)
+        self._look_again = True
+        return found
+
     def next(self, records_max: int, bytes_max: int) -> TrackedFrame | None:
         """Return the next call's records, within both limits or just one, or else None."""
         if len(self._fresh) == 1 and not (self._look_again or self._taken):
