@@ -12,7 +12,8 @@ from opentelemetry.trace import SpanKind, Status, StatusCode
 
 _tracer = trace.get_tracer("conveyor.grpc")
 UNTRACED = re.compile(
-    r"/?grpc\.(health|reflection)\..*|.*/(Heartbeat|HeartbeatGroup|RelayHeartbeats|WatchTable)"
+    r"/?grpc\.(health|reflection)\..*"
+    r"|.*/(Heartbeat|HeartbeatGroup|RelayHeartbeats|WatchServices|WatchTable)"
 )
 """Matches the methods that get no span because they are frequent or never end."""
 

@@ -108,22 +108,19 @@ class GroupCoordinator:
             except ValidationError as error:
                 raise InvalidRegistration.of(f"member {member_id!r}", error) from error
 
-        await self._change(group_id, change)
+        await change_group(self._raft, group_id, change)
         self._renew(group_id, member_id)
         return await self.get_assignment(group_id, member_id)
 
     async def leave_group(self, group_id: str, member_id: str) -> bool:
         """Remove a member and reassign its partitions. Return whether it was a member."""
-        was = False
 
         def change(state: RouterState) -> RouterCommand | None:
-            nonlocal was
             group = state.groups.get(group_id)
             was = group is not None and group.member(member_id) is not None
             return leaving(group, [member_id]) if group is not None and was else None
 
-        await self._change(group_id, change)
-        return was
+        return await change_group(self._raft, group_id, change)
 
     async def heartbeat(self, group_id: str, member_id: str) -> PartitionAssignment:
         """Renew a member's lease and return its current assignment.
@@ -182,30 +179,31 @@ class GroupCoordinator:
         if self._liveness is not None:
             self._liveness.beat_member(group_id, member_id, self._clock())
 
-    async def _change(
-        self, group_id: str, change: Callable[[RouterState], RouterCommand | None]
-    ) -> None:
-        for _ in range(ATTEMPTS_MAX):
-            command = change(await self._raft.state())
-            if command is None:
-                if not self._raft.is_leader:
-                    # This node's state may be stale, so only the leader can confirm a no-op.
-                    await self._propose(RouterCommand.Noop())
-                return
-            try:
-                await self._propose(command)
-            except CommandRejected as refusal:
-                if refusal.code != "fenced":
-                    raise
-                continue
-            return
-        raise Contended(
-            f"group {group_id!r} was changed concurrently in all {ATTEMPTS_MAX} attempts; retry "
-            "later"
-        )
-
     async def _propose(self, command: RouterCommand) -> Outcome:
         return await self._raft.propose(command, timeout=DEADLINE_S)
+
+
+async def change_group(
+    raft: RaftPort, group_id: str, change: Callable[[RouterState], RouterCommand | None]
+) -> bool:
+    """Propose a change, and compute it again while it is fenced. Return whether there was one."""
+    for _ in range(ATTEMPTS_MAX):
+        command = change(await raft.state())
+        if command is None:
+            if not raft.is_leader:
+                # This node's state may be stale, so only the leader can confirm a no-op.
+                await raft.propose(RouterCommand.Noop(), timeout=DEADLINE_S)
+            return False
+        try:
+            await raft.propose(command, timeout=DEADLINE_S)
+        except CommandRejected as refusal:
+            if refusal.code != "fenced":
+                raise
+            continue
+        return True
+    raise Contended(
+        f"group {group_id!r} was changed concurrently in all {ATTEMPTS_MAX} attempts; retry later"
+    )
 
 
 def _names(

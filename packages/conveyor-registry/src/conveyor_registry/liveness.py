@@ -20,6 +20,7 @@ from typing import TypeVar
 
 from conveyor_raft.router import (
     Expiry,
+    GroupMemberRecord,
     LeaseRenewal,
     RouterCommand,
     RouterState,
@@ -63,6 +64,8 @@ class _Seen:
     at_ms: int
     spoke: bool = False
     registered_revision: int = 0
+    evicted: bool = False
+    revoked_at_ms: Mapping[int, int] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,6 +142,19 @@ class Liveness:
     def beat_member(self, group_id: str, member_id: str, now_ms: int) -> None:
         """Record a group member's heartbeat."""
         _note(self._members, (group_id, member_id), now_ms)
+
+    def renew_member(self, group_id: str, member: GroupMemberRecord, now_ms: int) -> bool:
+        """Renew a cooperative member's lease, unless it is being evicted or overdue to release.
+
+        The member relies on a renewal, so none is granted while an eviction may still commit.
+        """
+        seen = self._members.setdefault((group_id, member.member_id), _Seen(now_ms))
+        seen.revoked_at_ms = {one: seen.revoked_at_ms.get(one, now_ms) for one in member.revoking}
+        waited_ms = now_ms - min(seen.revoked_at_ms.values(), default=now_ms)
+        if seen.evicted or waited_ms > member.revoke_timeout_ms:
+            return False
+        self.beat_member(group_id, member.member_id, now_ms)
+        return True
 
     def excuse(self, ms: int, now_ms: int) -> None:
         """Extend every lease by `ms`, the time for which this leader was stalled."""
@@ -235,9 +251,12 @@ class Liveness:
 
     def _member_commands(self, state: RouterState, now_ms: int) -> list[RouterCommand]:
         silent: dict[str, list[str]] = {}
-        for (group_id, member_id), seen in sorted(self._members.items()):
-            if now_ms - seen.at_ms >= self.options.member_lease_ms:
-                silent.setdefault(group_id, []).append(member_id)
+        for group_id, group in sorted(state.groups.items()):
+            for member in group.members:
+                seen = self._members[group_id, member.member_id]
+                if now_ms - seen.at_ms >= (member.lease_ms or self.options.member_lease_ms):
+                    seen.evicted = True
+                    silent.setdefault(group_id, []).append(member.member_id)
         return [leaving(state.groups[group_id], ids) for group_id, ids in silent.items()]
 
     def _guard(self, leases: list[Lease], now_ms: int) -> frozenset[str]:

@@ -10,12 +10,14 @@ from conveyor_grpc.settings_service import SettingsServicer
 from conveyor_grpc.wire import (
     admin_pb2_grpc,
     checkpoint_pb2_grpc,
+    groups_pb2_grpc,
     history_pb2_grpc,
     identity_pb2_grpc,
     registry_pb2_grpc,
     settings_pb2_grpc,
     sidecar_pb2_grpc,
 )
+from conveyor_router.applications.groups_service import GroupsServicer
 from conveyor_router.control_plane import ControlPlane
 from conveyor_router.history.keeper import HistoryServicer
 from conveyor_router.identity.identity_service import IdentityServicer
@@ -27,6 +29,7 @@ from conveyor_router.sidecars.sidecar_service import SidecarServicer
 
 SERVICE_NAMES = (
     "conveyor.control.v1.RegistryService",
+    "conveyor.control.v1.ConsumerGroups",
     "conveyor.control.v1.SidecarService",
     "conveyor.control.v1.CheckpointService",
     "conveyor.control.v1.RouterAdmin",
@@ -39,6 +42,7 @@ def add_services(server: Server, plane: ControlPlane) -> None:
     """Add the control-plane services to `server`. Call it before the server starts."""
     target = server.open()
     registry_pb2_grpc.add_RegistryServiceServicer_to_server(RegistryServicer(plane), target)
+    groups_pb2_grpc.add_ConsumerGroupsServicer_to_server(GroupsServicer(plane), target)
     sidecar_pb2_grpc.add_SidecarServiceServicer_to_server(SidecarServicer(plane), target)
     checkpoint_pb2_grpc.add_CheckpointServiceServicer_to_server(CheckpointServicer(plane), target)
     admin_pb2_grpc.add_RouterAdminServicer_to_server(RouterAdminServicer(plane), target)

@@ -7,7 +7,7 @@ its full capabilities, so that pipelines can be validated against it.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 
 from conveyor_grpc.convert.groups import assignment_message, group_message
 from conveyor_grpc.convert.services import (
@@ -29,18 +29,21 @@ from conveyor_grpc.wire import registry_pb2 as wire
 from conveyor_grpc.wire.registry_pb2_grpc import RegistryServiceServicer
 from conveyor_raft.router import RouterCommand, ServiceHealth, ServiceRecord
 from conveyor_registry import GroupCoordinator, ServiceRegistry, model
+from conveyor_registry.core.groups import group_key
 from conveyor_registry.core.reported_health import keeping_health
+from conveyor_router.applications.service_watch import ServiceWatches
 from conveyor_router.control_plane import ControlPlane
 from conveyor_router.identity.visibility import may_change, sees
 from conveyor_sdk.wire.info_pb2 import KIND_UNSPECIFIED
 
 
 class RegistryServicer(RegistryServiceServicer):
-    """Serves `RegistryService` on the leader."""
+    """Serves `RegistryService` on the leader, and its watches on any router."""
 
     def __init__(self, plane: ControlPlane) -> None:
         self._plane = plane
         self._registry = ServiceRegistry(plane.log, liveness=plane.liveness)
+        self._watches = ServiceWatches(plane)
         self._groups = GroupCoordinator(plane.log, liveness=plane.liveness)
 
     async def Register(  # noqa: N802
@@ -122,14 +125,23 @@ class RegistryServicer(RegistryServiceServicer):
         ]
         return wire.ListServicesResponse(services=services, revision=state.revision)
 
+    async def WatchServices(  # noqa: N802
+        self, request: wire.WatchServicesRequest, context: Context
+    ) -> AsyncIterator[wire.WatchServicesResponse]:
+        """Stream the changes to the services that match."""
+        async with aclosing(self._watches.stream(request)) as responses:
+            async for response in responses:
+                yield response
+
     async def JoinGroup(  # noqa: N802
         self, request: wire.JoinGroupRequest, context: Context
     ) -> wire.JoinGroupResponse:
         """Join a consumer group."""
         state = await self._plane.leader_state()
-        async with self._room("", groups=int(request.group_id not in state.groups)):
+        key = group_key("", request.group_id)
+        async with self._room("", groups=int(key not in state.groups)):
             assignment = await self._groups.join_group(
-                request.group_id,
+                key,
                 request.member_id,
                 request.service_name,
                 list(request.topics),
@@ -142,7 +154,9 @@ class RegistryServicer(RegistryServiceServicer):
     ) -> wire.LeaveGroupResponse:
         """Leave a consumer group."""
         self._plane.require_leading()
-        was_member = await self._groups.leave_group(request.group_id, request.member_id)
+        was_member = await self._groups.leave_group(
+            group_key("", request.group_id), request.member_id
+        )
         return wire.LeaveGroupResponse(was_member=was_member)
 
     async def HeartbeatGroup(  # noqa: N802
@@ -150,7 +164,9 @@ class RegistryServicer(RegistryServiceServicer):
     ) -> wire.HeartbeatGroupResponse:
         """Renew a membership in a consumer group."""
         self._plane.require_leading()
-        assignment = await self._groups.heartbeat(request.group_id, request.member_id)
+        assignment = await self._groups.heartbeat(
+            group_key("", request.group_id), request.member_id
+        )
         return wire.HeartbeatGroupResponse(assignment=assignment_message(assignment))
 
     async def GetGroup(  # noqa: N802
@@ -158,9 +174,10 @@ class RegistryServicer(RegistryServiceServicer):
     ) -> wire.GetGroupResponse:
         """Return a consumer group."""
         state = await self._plane.leader_state()
-        record = state.groups.get(request.group_id)
+        record = state.groups.get(group_key("", request.group_id))
         if record is None:
-            close = model.nearest(request.group_id, state.groups)
+            visible = [key for key, one in state.groups.items() if not one.namespace]
+            close = model.nearest(request.group_id, visible)
             hint = f"; did you mean {close!r}?" if close else ""
             raise NotFoundError(f"there is no group {request.group_id!r}{hint}")
         return wire.GetGroupResponse(group=group_message(record))
@@ -169,6 +186,7 @@ class RegistryServicer(RegistryServiceServicer):
 def _matches(record: ServiceRecord, request: wire.ListServicesRequest) -> bool:
     return (
         request.name in ("", record.service_name)
+        and request.namespace_filter in ("", record.namespace)
         and (request.kind == KIND_UNSPECIFIED or TYPE_OF_KIND[request.kind] is record.service_type)
         and (not request.healthy_only or record.health is ServiceHealth.HEALTHY)
         and all(record.labels.get(key) == value for key, value in request.labels.items())

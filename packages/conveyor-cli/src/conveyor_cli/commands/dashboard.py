@@ -14,8 +14,9 @@ from conveyor_raft.cli.lazy_group import examples
 
 @click.command(epilog=examples("conveyor dashboard", "conveyor dashboard --open"))
 @click.option("--open", "opening", is_flag=True, help="Open the URL in your browser.")
+@click.option("--token", is_flag=True, help="Print only the access token, for Prometheus or curl.")
 @connected_command
-def dashboard(context: CommandContext, *, opening: bool) -> None:
+def dashboard(context: CommandContext, *, opening: bool, token: bool) -> None:
     """Print the URL of the cluster's dashboard.
 
     In a secured cluster, the URL contains an access token that grants your permissions for twelve
@@ -36,6 +37,15 @@ def dashboard(context: CommandContext, *, opening: bool) -> None:
     serving.sort(key=lambda one: not (one.answer and one.answer.dashboard_url))
     addresses = {one.name: _address(one) for one in serving}
     first, address = serving[0], addresses[serving[0].name]
+    if token:
+        if "#pass=" not in address:
+            raise CommandFailed(
+                "this cluster is not secured and has no access tokens",
+                ExitCode.NOT_FOUND,
+                "send requests without a token",
+            )
+        click.echo(address.partition("#pass=")[2])
+        return
     if context.output == "table":
         click.echo(address)
     else:

@@ -57,6 +57,7 @@ _CHANGES: Mapping[str, tuple[str, Callable[[Any], str]]] = {
     "Delete": ("delete", _named),
     "Seek": ("seek", _named),
     "ResetState": ("reset state of", _named),
+    "ResetOffsets": ("reset offsets of", lambda one: _key("Group", one.namespace, one.group_id)),
     "DrainSidecar": ("drain", lambda one: f"sidecar {one.sidecar_id}"),
     "ReleaseRecords": ("release records of", lambda one: f"{one.pipeline}"),
     "ChangeSettings": ("set", _settings),

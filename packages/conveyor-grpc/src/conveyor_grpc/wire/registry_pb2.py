@@ -27,7 +27,7 @@ from google.protobuf import duration_pb2 as google_dot_protobuf_dot_duration__pb
 from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!conveyor_grpc/wire/registry.proto\x12\x13\x63onveyor.control.v1\x1a\x1c\x63onveyor_sdk/wire/info.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xae\x03\n\x07Service\x12\x12\n\nservice_id\x18\x01 \x01(\t\x12<\n\x0b\x64\x65scription\x18\x02 \x01(\x0b\x32\'.conveyor.service.v1.ServiceDescription\x12\x10\n\x08\x65ndpoint\x18\x03 \x01(\t\x12\x32\n\x06health\x18\x04 \x01(\x0e\x32\".conveyor.control.v1.ServiceHealth\x12\x15\n\rhealth_reason\x18\x05 \x01(\t\x12\x10\n\x08group_id\x18\x06 \x01(\t\x12\x12\n\nsidecar_id\x18\x07 \x01(\t\x12\x31\n\rregistered_at\x18\x08 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x32\n\x0elast_heartbeat\x18\t \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12(\n\x05lease\x18\n \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x11\n\tnamespace\x18\x0b \x01(\t\x12\x15\n\rgrpc_services\x18\x0c \x03(\t\x12\x13\n\x0bundescribed\x18\r \x01(\x08\"\xc4\x01\n\x0fRegisterRequest\x12\x12\n\nservice_id\x18\x01 \x01(\t\x12<\n\x0b\x64\x65scription\x18\x02 \x01(\x0b\x32\'.conveyor.service.v1.ServiceDescription\x12\x10\n\x08\x65ndpoint\x18\x03 \x01(\t\x12\x10\n\x08group_id\x18\x04 \x01(\t\x12(\n\x05lease\x18\x05 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x11\n\tnamespace\x18\x06 \x01(\t\"\x85\x01\n\x10RegisterResponse\x12(\n\x05lease\x18\x01 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x35\n\x12heartbeat_interval\x18\x02 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x10\n\x08revision\x18\x03 \x01(\x04\"\'\n\x11\x44\x65registerRequest\x12\x12\n\nservice_id\x18\x01 \x01(\t\"%\n\x12\x44\x65registerResponse\x12\x0f\n\x07\x65xisted\x18\x01 \x01(\x08\"q\n\x17ServiceHeartbeatRequest\x12\x12\n\nservice_id\x18\x01 \x01(\t\x12\x32\n\x06health\x18\x02 \x01(\x0e\x32\".conveyor.control.v1.ServiceHealth\x12\x0e\n\x06reason\x18\x03 \x01(\t\"D\n\x18ServiceHeartbeatResponse\x12(\n\x05lease\x18\x01 \x01(\x0b\x32\x19.google.protobuf.Duration\"\xd7\x01\n\x13ListServicesRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x44\n\x06labels\x18\x02 \x03(\x0b\x32\x34.conveyor.control.v1.ListServicesRequest.LabelsEntry\x12\'\n\x04kind\x18\x03 \x01(\x0e\x32\x19.conveyor.service.v1.Kind\x12\x14\n\x0chealthy_only\x18\x04 \x01(\x08\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"X\n\x14ListServicesResponse\x12.\n\x08services\x18\x01 \x03(\x0b\x32\x1c.conveyor.control.v1.Service\x12\x10\n\x08revision\x18\x02 \x01(\x04\"v\n\x10JoinGroupRequest\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12\x11\n\tmember_id\x18\x02 \x01(\t\x12\x14\n\x0cservice_name\x18\x03 \x01(\t\x12\x0e\n\x06topics\x18\x04 \x03(\t\x12\x17\n\x0fpartition_names\x18\x05 \x03(\t\"M\n\x11JoinGroupResponse\x12\x38\n\nassignment\x18\x01 \x01(\x0b\x32$.conveyor.control.v1.GroupAssignment\"8\n\x11LeaveGroupRequest\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12\x11\n\tmember_id\x18\x02 \x01(\t\"(\n\x12LeaveGroupResponse\x12\x12\n\nwas_member\x18\x01 \x01(\x08\"P\n\x15HeartbeatGroupRequest\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12\x11\n\tmember_id\x18\x02 \x01(\t\x12\x12\n\ngeneration\x18\x03 \x01(\x04\"R\n\x16HeartbeatGroupResponse\x12\x38\n\nassignment\x18\x01 \x01(\x0b\x32$.conveyor.control.v1.GroupAssignment\"g\n\x0fGroupAssignment\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12\x11\n\tmember_id\x18\x02 \x01(\t\x12\x12\n\ngeneration\x18\x03 \x01(\x04\x12\x1b\n\x13\x61ssigned_partitions\x18\x04 \x03(\x05\"#\n\x0fGetGroupRequest\x12\x10\n\x08group_id\x18\x01 \x01(\t\"=\n\x10GetGroupResponse\x12)\n\x05group\x18\x01 \x01(\x0b\x32\x1a.conveyor.control.v1.Group\"\xa3\x01\n\x05Group\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12\x14\n\x0cservice_name\x18\x02 \x01(\t\x12\x12\n\ngeneration\x18\x03 \x01(\x04\x12\x35\n\x07members\x18\x04 \x03(\x0b\x32$.conveyor.control.v1.GroupAssignment\x12\x0e\n\x06topics\x18\x05 \x03(\t\x12\x17\n\x0fpartition_names\x18\x06 \x03(\t*\xa2\x01\n\rServiceHealth\x12\x1e\n\x1aSERVICE_HEALTH_UNSPECIFIED\x10\x00\x12\x1a\n\x16SERVICE_HEALTH_HEALTHY\x10\x01\x12\x1b\n\x17SERVICE_HEALTH_DEGRADED\x10\x02\x12\x1c\n\x18SERVICE_HEALTH_UNHEALTHY\x10\x03\x12\x1a\n\x16SERVICE_HEALTH_UNKNOWN\x10\x04\x32\x97\x06\n\x0fRegistryService\x12W\n\x08Register\x12$.conveyor.control.v1.RegisterRequest\x1a%.conveyor.control.v1.RegisterResponse\x12]\n\nDeregister\x12&.conveyor.control.v1.DeregisterRequest\x1a\'.conveyor.control.v1.DeregisterResponse\x12h\n\tHeartbeat\x12,.conveyor.control.v1.ServiceHeartbeatRequest\x1a-.conveyor.control.v1.ServiceHeartbeatResponse\x12\x63\n\x0cListServices\x12(.conveyor.control.v1.ListServicesRequest\x1a).conveyor.control.v1.ListServicesResponse\x12Z\n\tJoinGroup\x12%.conveyor.control.v1.JoinGroupRequest\x1a&.conveyor.control.v1.JoinGroupResponse\x12]\n\nLeaveGroup\x12&.conveyor.control.v1.LeaveGroupRequest\x1a\'.conveyor.control.v1.LeaveGroupResponse\x12i\n\x0eHeartbeatGroup\x12*.conveyor.control.v1.HeartbeatGroupRequest\x1a+.conveyor.control.v1.HeartbeatGroupResponse\x12W\n\x08GetGroup\x12$.conveyor.control.v1.GetGroupRequest\x1a%.conveyor.control.v1.GetGroupResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!conveyor_grpc/wire/registry.proto\x12\x13\x63onveyor.control.v1\x1a\x1c\x63onveyor_sdk/wire/info.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xae\x03\n\x07Service\x12\x12\n\nservice_id\x18\x01 \x01(\t\x12<\n\x0b\x64\x65scription\x18\x02 \x01(\x0b\x32\'.conveyor.service.v1.ServiceDescription\x12\x10\n\x08\x65ndpoint\x18\x03 \x01(\t\x12\x32\n\x06health\x18\x04 \x01(\x0e\x32\".conveyor.control.v1.ServiceHealth\x12\x15\n\rhealth_reason\x18\x05 \x01(\t\x12\x10\n\x08group_id\x18\x06 \x01(\t\x12\x12\n\nsidecar_id\x18\x07 \x01(\t\x12\x31\n\rregistered_at\x18\x08 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x32\n\x0elast_heartbeat\x18\t \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12(\n\x05lease\x18\n \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x11\n\tnamespace\x18\x0b \x01(\t\x12\x15\n\rgrpc_services\x18\x0c \x03(\t\x12\x13\n\x0bundescribed\x18\r \x01(\x08\"\xc4\x01\n\x0fRegisterRequest\x12\x12\n\nservice_id\x18\x01 \x01(\t\x12<\n\x0b\x64\x65scription\x18\x02 \x01(\x0b\x32\'.conveyor.service.v1.ServiceDescription\x12\x10\n\x08\x65ndpoint\x18\x03 \x01(\t\x12\x10\n\x08group_id\x18\x04 \x01(\t\x12(\n\x05lease\x18\x05 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x11\n\tnamespace\x18\x06 \x01(\t\"\x85\x01\n\x10RegisterResponse\x12(\n\x05lease\x18\x01 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x35\n\x12heartbeat_interval\x18\x02 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x10\n\x08revision\x18\x03 \x01(\x04\"\'\n\x11\x44\x65registerRequest\x12\x12\n\nservice_id\x18\x01 \x01(\t\"%\n\x12\x44\x65registerResponse\x12\x0f\n\x07\x65xisted\x18\x01 \x01(\x08\"q\n\x17ServiceHeartbeatRequest\x12\x12\n\nservice_id\x18\x01 \x01(\t\x12\x32\n\x06health\x18\x02 \x01(\x0e\x32\".conveyor.control.v1.ServiceHealth\x12\x0e\n\x06reason\x18\x03 \x01(\t\"D\n\x18ServiceHeartbeatResponse\x12(\n\x05lease\x18\x01 \x01(\x0b\x32\x19.google.protobuf.Duration\"\xf1\x01\n\x13ListServicesRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x44\n\x06labels\x18\x02 \x03(\x0b\x32\x34.conveyor.control.v1.ListServicesRequest.LabelsEntry\x12\'\n\x04kind\x18\x03 \x01(\x0e\x32\x19.conveyor.service.v1.Kind\x12\x14\n\x0chealthy_only\x18\x04 \x01(\x08\x12\x18\n\x10namespace_filter\x18\x05 \x01(\t\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"X\n\x14ListServicesResponse\x12.\n\x08services\x18\x01 \x03(\x0b\x32\x1c.conveyor.control.v1.Service\x12\x10\n\x08revision\x18\x02 \x01(\x04\"\xdf\x01\n\x14WatchServicesRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x45\n\x06labels\x18\x03 \x03(\x0b\x32\x35.conveyor.control.v1.WatchServicesRequest.LabelsEntry\x12\x12\n\x05since\x18\x04 \x01(\x04H\x00\x88\x01\x01\x12\x12\n\ncluster_id\x18\x05 \x01(\t\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x42\x08\n\x06_since\"\xa6\x01\n\x15WatchServicesResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\x12-\n\x07\x63hanged\x18\x02 \x03(\x0b\x32\x1c.conveyor.control.v1.Service\x12\x0f\n\x07removed\x18\x03 \x03(\t\x12\r\n\x05reset\x18\x04 \x01(\x08\x12\x12\n\ncluster_id\x18\x05 \x01(\t\x12\x18\n\x10router_addresses\x18\x06 \x03(\t\"v\n\x10JoinGroupRequest\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12\x11\n\tmember_id\x18\x02 \x01(\t\x12\x14\n\x0cservice_name\x18\x03 \x01(\t\x12\x0e\n\x06topics\x18\x04 \x03(\t\x12\x17\n\x0fpartition_names\x18\x05 \x03(\t\"M\n\x11JoinGroupResponse\x12\x38\n\nassignment\x18\x01 \x01(\x0b\x32$.conveyor.control.v1.GroupAssignment\"8\n\x11LeaveGroupRequest\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12\x11\n\tmember_id\x18\x02 \x01(\t\"(\n\x12LeaveGroupResponse\x12\x12\n\nwas_member\x18\x01 \x01(\x08\"P\n\x15HeartbeatGroupRequest\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12\x11\n\tmember_id\x18\x02 \x01(\t\x12\x12\n\ngeneration\x18\x03 \x01(\x04\"R\n\x16HeartbeatGroupResponse\x12\x38\n\nassignment\x18\x01 \x01(\x0b\x32$.conveyor.control.v1.GroupAssignment\"\x84\x01\n\x0fGroupAssignment\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12\x11\n\tmember_id\x18\x02 \x01(\t\x12\x12\n\ngeneration\x18\x03 \x01(\x04\x12\x1b\n\x13\x61ssigned_partitions\x18\x04 \x03(\x05\x12\x1b\n\x13revoking_partitions\x18\x05 \x03(\x05\"#\n\x0fGetGroupRequest\x12\x10\n\x08group_id\x18\x01 \x01(\t\"=\n\x10GetGroupResponse\x12)\n\x05group\x18\x01 \x01(\x0b\x32\x1a.conveyor.control.v1.Group\"\x8d\x02\n\x05Group\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12\x14\n\x0cservice_name\x18\x02 \x01(\t\x12\x12\n\ngeneration\x18\x03 \x01(\x04\x12\x35\n\x07members\x18\x04 \x03(\x0b\x32$.conveyor.control.v1.GroupAssignment\x12\x0e\n\x06topics\x18\x05 \x03(\t\x12\x17\n\x0fpartition_names\x18\x06 \x03(\t\x12\x38\n\x07offsets\x18\x07 \x03(\x0b\x32\'.conveyor.control.v1.Group.OffsetsEntry\x1a.\n\x0cOffsetsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01*\xa2\x01\n\rServiceHealth\x12\x1e\n\x1aSERVICE_HEALTH_UNSPECIFIED\x10\x00\x12\x1a\n\x16SERVICE_HEALTH_HEALTHY\x10\x01\x12\x1b\n\x17SERVICE_HEALTH_DEGRADED\x10\x02\x12\x1c\n\x18SERVICE_HEALTH_UNHEALTHY\x10\x03\x12\x1a\n\x16SERVICE_HEALTH_UNKNOWN\x10\x04\x32\x81\x07\n\x0fRegistryService\x12W\n\x08Register\x12$.conveyor.control.v1.RegisterRequest\x1a%.conveyor.control.v1.RegisterResponse\x12]\n\nDeregister\x12&.conveyor.control.v1.DeregisterRequest\x1a\'.conveyor.control.v1.DeregisterResponse\x12h\n\tHeartbeat\x12,.conveyor.control.v1.ServiceHeartbeatRequest\x1a-.conveyor.control.v1.ServiceHeartbeatResponse\x12\x63\n\x0cListServices\x12(.conveyor.control.v1.ListServicesRequest\x1a).conveyor.control.v1.ListServicesResponse\x12h\n\rWatchServices\x12).conveyor.control.v1.WatchServicesRequest\x1a*.conveyor.control.v1.WatchServicesResponse0\x01\x12Z\n\tJoinGroup\x12%.conveyor.control.v1.JoinGroupRequest\x1a&.conveyor.control.v1.JoinGroupResponse\x12]\n\nLeaveGroup\x12&.conveyor.control.v1.LeaveGroupRequest\x1a\'.conveyor.control.v1.LeaveGroupResponse\x12i\n\x0eHeartbeatGroup\x12*.conveyor.control.v1.HeartbeatGroupRequest\x1a+.conveyor.control.v1.HeartbeatGroupResponse\x12W\n\x08GetGroup\x12$.conveyor.control.v1.GetGroupRequest\x1a%.conveyor.control.v1.GetGroupResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,8 +36,12 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_LISTSERVICESREQUEST_LABELSENTRY']._loaded_options = None
   _globals['_LISTSERVICESREQUEST_LABELSENTRY']._serialized_options = b'8\001'
-  _globals['_SERVICEHEALTH']._serialized_start=2331
-  _globals['_SERVICEHEALTH']._serialized_end=2493
+  _globals['_WATCHSERVICESREQUEST_LABELSENTRY']._loaded_options = None
+  _globals['_WATCHSERVICESREQUEST_LABELSENTRY']._serialized_options = b'8\001'
+  _globals['_GROUP_OFFSETSENTRY']._loaded_options = None
+  _globals['_GROUP_OFFSETSENTRY']._serialized_options = b'8\001'
+  _globals['_SERVICEHEALTH']._serialized_start=2888
+  _globals['_SERVICEHEALTH']._serialized_end=3050
   _globals['_SERVICE']._serialized_start=154
   _globals['_SERVICE']._serialized_end=584
   _globals['_REGISTERREQUEST']._serialized_start=587
@@ -53,31 +57,39 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_SERVICEHEARTBEATRESPONSE']._serialized_start=1116
   _globals['_SERVICEHEARTBEATRESPONSE']._serialized_end=1184
   _globals['_LISTSERVICESREQUEST']._serialized_start=1187
-  _globals['_LISTSERVICESREQUEST']._serialized_end=1402
-  _globals['_LISTSERVICESREQUEST_LABELSENTRY']._serialized_start=1357
-  _globals['_LISTSERVICESREQUEST_LABELSENTRY']._serialized_end=1402
-  _globals['_LISTSERVICESRESPONSE']._serialized_start=1404
-  _globals['_LISTSERVICESRESPONSE']._serialized_end=1492
-  _globals['_JOINGROUPREQUEST']._serialized_start=1494
-  _globals['_JOINGROUPREQUEST']._serialized_end=1612
-  _globals['_JOINGROUPRESPONSE']._serialized_start=1614
-  _globals['_JOINGROUPRESPONSE']._serialized_end=1691
-  _globals['_LEAVEGROUPREQUEST']._serialized_start=1693
-  _globals['_LEAVEGROUPREQUEST']._serialized_end=1749
-  _globals['_LEAVEGROUPRESPONSE']._serialized_start=1751
-  _globals['_LEAVEGROUPRESPONSE']._serialized_end=1791
-  _globals['_HEARTBEATGROUPREQUEST']._serialized_start=1793
-  _globals['_HEARTBEATGROUPREQUEST']._serialized_end=1873
-  _globals['_HEARTBEATGROUPRESPONSE']._serialized_start=1875
-  _globals['_HEARTBEATGROUPRESPONSE']._serialized_end=1957
-  _globals['_GROUPASSIGNMENT']._serialized_start=1959
-  _globals['_GROUPASSIGNMENT']._serialized_end=2062
-  _globals['_GETGROUPREQUEST']._serialized_start=2064
-  _globals['_GETGROUPREQUEST']._serialized_end=2099
-  _globals['_GETGROUPRESPONSE']._serialized_start=2101
-  _globals['_GETGROUPRESPONSE']._serialized_end=2162
-  _globals['_GROUP']._serialized_start=2165
-  _globals['_GROUP']._serialized_end=2328
-  _globals['_REGISTRYSERVICE']._serialized_start=2496
-  _globals['_REGISTRYSERVICE']._serialized_end=3287
+  _globals['_LISTSERVICESREQUEST']._serialized_end=1428
+  _globals['_LISTSERVICESREQUEST_LABELSENTRY']._serialized_start=1383
+  _globals['_LISTSERVICESREQUEST_LABELSENTRY']._serialized_end=1428
+  _globals['_LISTSERVICESRESPONSE']._serialized_start=1430
+  _globals['_LISTSERVICESRESPONSE']._serialized_end=1518
+  _globals['_WATCHSERVICESREQUEST']._serialized_start=1521
+  _globals['_WATCHSERVICESREQUEST']._serialized_end=1744
+  _globals['_WATCHSERVICESREQUEST_LABELSENTRY']._serialized_start=1383
+  _globals['_WATCHSERVICESREQUEST_LABELSENTRY']._serialized_end=1428
+  _globals['_WATCHSERVICESRESPONSE']._serialized_start=1747
+  _globals['_WATCHSERVICESRESPONSE']._serialized_end=1913
+  _globals['_JOINGROUPREQUEST']._serialized_start=1915
+  _globals['_JOINGROUPREQUEST']._serialized_end=2033
+  _globals['_JOINGROUPRESPONSE']._serialized_start=2035
+  _globals['_JOINGROUPRESPONSE']._serialized_end=2112
+  _globals['_LEAVEGROUPREQUEST']._serialized_start=2114
+  _globals['_LEAVEGROUPREQUEST']._serialized_end=2170
+  _globals['_LEAVEGROUPRESPONSE']._serialized_start=2172
+  _globals['_LEAVEGROUPRESPONSE']._serialized_end=2212
+  _globals['_HEARTBEATGROUPREQUEST']._serialized_start=2214
+  _globals['_HEARTBEATGROUPREQUEST']._serialized_end=2294
+  _globals['_HEARTBEATGROUPRESPONSE']._serialized_start=2296
+  _globals['_HEARTBEATGROUPRESPONSE']._serialized_end=2378
+  _globals['_GROUPASSIGNMENT']._serialized_start=2381
+  _globals['_GROUPASSIGNMENT']._serialized_end=2513
+  _globals['_GETGROUPREQUEST']._serialized_start=2515
+  _globals['_GETGROUPREQUEST']._serialized_end=2550
+  _globals['_GETGROUPRESPONSE']._serialized_start=2552
+  _globals['_GETGROUPRESPONSE']._serialized_end=2613
+  _globals['_GROUP']._serialized_start=2616
+  _globals['_GROUP']._serialized_end=2885
+  _globals['_GROUP_OFFSETSENTRY']._serialized_start=2839
+  _globals['_GROUP_OFFSETSENTRY']._serialized_end=2885
+  _globals['_REGISTRYSERVICE']._serialized_start=3053
+  _globals['_REGISTRYSERVICE']._serialized_end=3950
 # @@protoc_insertion_point(module_scope)

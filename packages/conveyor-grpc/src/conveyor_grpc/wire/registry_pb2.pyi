@@ -289,11 +289,14 @@ class ListServicesRequest(_message.Message):
     LABELS_FIELD_NUMBER: _builtins.int
     KIND_FIELD_NUMBER: _builtins.int
     HEALTHY_ONLY_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FILTER_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Empty matches any name."""
     kind: _info_pb2.Kind.ValueType
     """KIND_UNSPECIFIED matches any kind."""
     healthy_only: _builtins.bool
+    namespace_filter: _builtins.str
+    """Empty matches all that the caller may see."""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """All labels must match."""
@@ -305,10 +308,11 @@ class ListServicesRequest(_message.Message):
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         kind: _info_pb2.Kind.ValueType = ...,
         healthy_only: _builtins.bool = ...,
+        namespace_filter: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["healthy_only", b"healthy_only", "kind", b"kind", "labels", b"labels", "name", b"name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["healthy_only", b"healthy_only", "kind", b"kind", "labels", b"labels", "name", b"name", "namespace_filter", b"namespace_filter"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -336,6 +340,108 @@ class ListServicesResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ListServicesResponse: _TypeAlias = ListServicesResponse  # noqa: Y015
+
+@_typing.final
+class WatchServicesRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class LabelsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    LABELS_FIELD_NUMBER: _builtins.int
+    SINCE_FIELD_NUMBER: _builtins.int
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    """Empty means "default"."""
+    name: _builtins.str
+    """Empty matches any name."""
+    since: _builtins.int
+    """The revision of the last response, to resume."""
+    cluster_id: _builtins.str
+    """The cluster of that response, if known."""
+    @_builtins.property
+    def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """All labels must match."""
+
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        name: _builtins.str = ...,
+        labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        since: _builtins.int | None = ...,
+        cluster_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_since", b"_since", "since", b"since"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_since", b"_since", "cluster_id", b"cluster_id", "labels", b"labels", "name", b"name", "namespace", b"namespace", "since", b"since"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__since: _TypeAlias = _typing.Literal["since"]  # noqa: Y015
+    _WhichOneofArgType__since: _TypeAlias = _typing.Literal["_since", b"_since"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__since) -> _WhichOneofReturnType__since | None: ...
+
+Global___WatchServicesRequest: _TypeAlias = WatchServicesRequest  # noqa: Y015
+
+@_typing.final
+class WatchServicesResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REVISION_FIELD_NUMBER: _builtins.int
+    CHANGED_FIELD_NUMBER: _builtins.int
+    REMOVED_FIELD_NUMBER: _builtins.int
+    RESET_FIELD_NUMBER: _builtins.int
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    ROUTER_ADDRESSES_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
+    reset: _builtins.bool
+    """`changed` is the complete list."""
+    cluster_id: _builtins.str
+    @_builtins.property
+    def changed(self) -> _containers.RepeatedCompositeFieldContainer[Global___Service]: ...
+    @_builtins.property
+    def removed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The IDs of services that no longer match."""
+
+    @_builtins.property
+    def router_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Not in every response."""
+
+    def __init__(
+        self,
+        *,
+        revision: _builtins.int = ...,
+        changed: _abc.Iterable[Global___Service] | None = ...,
+        removed: _abc.Iterable[_builtins.str] | None = ...,
+        reset: _builtins.bool = ...,
+        cluster_id: _builtins.str = ...,
+        router_addresses: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed", b"changed", "cluster_id", b"cluster_id", "removed", b"removed", "reset", b"reset", "revision", b"revision", "router_addresses", b"router_addresses"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WatchServicesResponse: _TypeAlias = WatchServicesResponse  # noqa: Y015
 
 @_typing.final
 class JoinGroupRequest(_message.Message):
@@ -491,11 +597,16 @@ class GroupAssignment(_message.Message):
     MEMBER_ID_FIELD_NUMBER: _builtins.int
     GENERATION_FIELD_NUMBER: _builtins.int
     ASSIGNED_PARTITIONS_FIELD_NUMBER: _builtins.int
+    REVOKING_PARTITIONS_FIELD_NUMBER: _builtins.int
     group_id: _builtins.str
     member_id: _builtins.str
     generation: _builtins.int
     @_builtins.property
     def assigned_partitions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def revoking_partitions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Those that the member has yet to release."""
+
     def __init__(
         self,
         *,
@@ -503,10 +614,11 @@ class GroupAssignment(_message.Message):
         member_id: _builtins.str = ...,
         generation: _builtins.int = ...,
         assigned_partitions: _abc.Iterable[_builtins.int] | None = ...,
+        revoking_partitions: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assigned_partitions", b"assigned_partitions", "generation", b"generation", "group_id", b"group_id", "member_id", b"member_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assigned_partitions", b"assigned_partitions", "generation", b"generation", "group_id", b"group_id", "member_id", b"member_id", "revoking_partitions", b"revoking_partitions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -555,12 +667,33 @@ Global___GetGroupResponse: _TypeAlias = GetGroupResponse  # noqa: Y015
 class Group(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class OffsetsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     GROUP_ID_FIELD_NUMBER: _builtins.int
     SERVICE_NAME_FIELD_NUMBER: _builtins.int
     GENERATION_FIELD_NUMBER: _builtins.int
     MEMBERS_FIELD_NUMBER: _builtins.int
     TOPICS_FIELD_NUMBER: _builtins.int
     PARTITION_NAMES_FIELD_NUMBER: _builtins.int
+    OFFSETS_FIELD_NUMBER: _builtins.int
     group_id: _builtins.str
     service_name: _builtins.str
     generation: _builtins.int
@@ -572,6 +705,10 @@ class Group(_message.Message):
     def partition_names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """partition_names[i] is the name of partition i."""
 
+    @_builtins.property
+    def offsets(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """By partition name."""
+
     def __init__(
         self,
         *,
@@ -581,10 +718,11 @@ class Group(_message.Message):
         members: _abc.Iterable[Global___GroupAssignment] | None = ...,
         topics: _abc.Iterable[_builtins.str] | None = ...,
         partition_names: _abc.Iterable[_builtins.str] | None = ...,
+        offsets: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["generation", b"generation", "group_id", b"group_id", "members", b"members", "partition_names", b"partition_names", "service_name", b"service_name", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["generation", b"generation", "group_id", b"group_id", "members", b"members", "offsets", b"offsets", "partition_names", b"partition_names", "service_name", b"service_name", "topics", b"topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -54,6 +54,11 @@ class RegistryServiceStub(object):
                 request_serializer=conveyor__grpc_dot_wire_dot_registry__pb2.ListServicesRequest.SerializeToString,
                 response_deserializer=conveyor__grpc_dot_wire_dot_registry__pb2.ListServicesResponse.FromString,
                 _registered_method=True)
+        self.WatchServices = channel.unary_stream(
+                '/conveyor.control.v1.RegistryService/WatchServices',
+                request_serializer=conveyor__grpc_dot_wire_dot_registry__pb2.WatchServicesRequest.SerializeToString,
+                response_deserializer=conveyor__grpc_dot_wire_dot_registry__pb2.WatchServicesResponse.FromString,
+                _registered_method=True)
         self.JoinGroup = channel.unary_unary(
                 '/conveyor.control.v1.RegistryService/JoinGroup',
                 request_serializer=conveyor__grpc_dot_wire_dot_registry__pb2.JoinGroupRequest.SerializeToString,
@@ -105,8 +110,16 @@ class RegistryServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def WatchServices(self, request, context):
+        """Any router serves this. It responds at once, on changes, and at least every 3 s.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def JoinGroup(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """A member that joins here loses partitions without notice. Prefer the service ConsumerGroups.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -151,6 +164,11 @@ def add_RegistryServiceServicer_to_server(servicer, server):
                     servicer.ListServices,
                     request_deserializer=conveyor__grpc_dot_wire_dot_registry__pb2.ListServicesRequest.FromString,
                     response_serializer=conveyor__grpc_dot_wire_dot_registry__pb2.ListServicesResponse.SerializeToString,
+            ),
+            'WatchServices': grpc.unary_stream_rpc_method_handler(
+                    servicer.WatchServices,
+                    request_deserializer=conveyor__grpc_dot_wire_dot_registry__pb2.WatchServicesRequest.FromString,
+                    response_serializer=conveyor__grpc_dot_wire_dot_registry__pb2.WatchServicesResponse.SerializeToString,
             ),
             'JoinGroup': grpc.unary_unary_rpc_method_handler(
                     servicer.JoinGroup,
@@ -281,6 +299,33 @@ class RegistryService(object):
             '/conveyor.control.v1.RegistryService/ListServices',
             conveyor__grpc_dot_wire_dot_registry__pb2.ListServicesRequest.SerializeToString,
             conveyor__grpc_dot_wire_dot_registry__pb2.ListServicesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def WatchServices(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/conveyor.control.v1.RegistryService/WatchServices',
+            conveyor__grpc_dot_wire_dot_registry__pb2.WatchServicesRequest.SerializeToString,
+            conveyor__grpc_dot_wire_dot_registry__pb2.WatchServicesResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -37,7 +37,10 @@ class RegistryServiceStub:
     Heartbeat: _grpc.UnaryUnaryMultiCallable[_registry_pb2.ServiceHeartbeatRequest, _registry_pb2.ServiceHeartbeatResponse]
     """Renews a lease without writing to the log. On NOT_FOUND, register again."""
     ListServices: _grpc.UnaryUnaryMultiCallable[_registry_pb2.ListServicesRequest, _registry_pb2.ListServicesResponse]
+    WatchServices: _grpc.UnaryStreamMultiCallable[_registry_pb2.WatchServicesRequest, _registry_pb2.WatchServicesResponse]
+    """Any router serves this. It responds at once, on changes, and at least every 3 s."""
     JoinGroup: _grpc.UnaryUnaryMultiCallable[_registry_pb2.JoinGroupRequest, _registry_pb2.JoinGroupResponse]
+    """A member that joins here loses partitions without notice. Prefer the service ConsumerGroups."""
     LeaveGroup: _grpc.UnaryUnaryMultiCallable[_registry_pb2.LeaveGroupRequest, _registry_pb2.LeaveGroupResponse]
     HeartbeatGroup: _grpc.UnaryUnaryMultiCallable[_registry_pb2.HeartbeatGroupRequest, _registry_pb2.HeartbeatGroupResponse]
     GetGroup: _grpc.UnaryUnaryMultiCallable[_registry_pb2.GetGroupRequest, _registry_pb2.GetGroupResponse]
@@ -51,7 +54,10 @@ class RegistryServiceAsyncStub(RegistryServiceStub):
     Heartbeat: _aio.UnaryUnaryMultiCallable[_registry_pb2.ServiceHeartbeatRequest, _registry_pb2.ServiceHeartbeatResponse]  # type: ignore[assignment]
     """Renews a lease without writing to the log. On NOT_FOUND, register again."""
     ListServices: _aio.UnaryUnaryMultiCallable[_registry_pb2.ListServicesRequest, _registry_pb2.ListServicesResponse]  # type: ignore[assignment]
+    WatchServices: _aio.UnaryStreamMultiCallable[_registry_pb2.WatchServicesRequest, _registry_pb2.WatchServicesResponse]  # type: ignore[assignment]
+    """Any router serves this. It responds at once, on changes, and at least every 3 s."""
     JoinGroup: _aio.UnaryUnaryMultiCallable[_registry_pb2.JoinGroupRequest, _registry_pb2.JoinGroupResponse]  # type: ignore[assignment]
+    """A member that joins here loses partitions without notice. Prefer the service ConsumerGroups."""
     LeaveGroup: _aio.UnaryUnaryMultiCallable[_registry_pb2.LeaveGroupRequest, _registry_pb2.LeaveGroupResponse]  # type: ignore[assignment]
     HeartbeatGroup: _aio.UnaryUnaryMultiCallable[_registry_pb2.HeartbeatGroupRequest, _registry_pb2.HeartbeatGroupResponse]  # type: ignore[assignment]
     GetGroup: _aio.UnaryUnaryMultiCallable[_registry_pb2.GetGroupRequest, _registry_pb2.GetGroupResponse]  # type: ignore[assignment]
@@ -88,11 +94,20 @@ class RegistryServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_registry_pb2.ListServicesResponse, _abc.Awaitable[_registry_pb2.ListServicesResponse]]: ...
 
     @_abc_1.abstractmethod
+    def WatchServices(
+        self,
+        request: _registry_pb2.WatchServicesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_registry_pb2.WatchServicesResponse], _abc.AsyncIterator[_registry_pb2.WatchServicesResponse]]:
+        """Any router serves this. It responds at once, on changes, and at least every 3 s."""
+
+    @_abc_1.abstractmethod
     def JoinGroup(
         self,
         request: _registry_pb2.JoinGroupRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_registry_pb2.JoinGroupResponse, _abc.Awaitable[_registry_pb2.JoinGroupResponse]]: ...
+    ) -> _typing.Union[_registry_pb2.JoinGroupResponse, _abc.Awaitable[_registry_pb2.JoinGroupResponse]]:
+        """A member that joins here loses partitions without notice. Prefer the service ConsumerGroups."""
 
     @_abc_1.abstractmethod
     def LeaveGroup(

@@ -43,8 +43,8 @@ def uses_of(state: RouterState) -> dict[str, Use]:
         uses[sidecar.namespace]["sidecars"] += 1
     for service in state.services.values():
         uses[service.namespace]["services"] += 1
-    if state.groups:
-        uses[DEFAULT_NAMESPACE]["groups"] = len(state.groups)
+    for group in state.groups.values():
+        uses[group.namespace or DEFAULT_NAMESPACE]["groups"] += 1
     return dict(uses)
 
 

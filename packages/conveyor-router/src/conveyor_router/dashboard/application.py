@@ -6,6 +6,7 @@
 - `/events/cluster`: the routers.
 - `/events/sidecars`: sidecars and services.
 - `/history/NAMESPACE/NAME/PERIOD`: a pipeline's charts for the last `hour` or `day`.
+- `/registry/VIEW`: `services`, `groups` or `prometheus`, as JSON for other programs.
 - `POST /pipelines/NAMESPACE/NAME/ACTION`: one of `viewers.ACTIONS`.
 
 Streams use server-sent events. Each event is a JSON object with the new and changed items by name,
@@ -74,6 +75,7 @@ from conveyor_router.dashboard.history_data import charts, history_of, manifest
 from conveyor_router.dashboard.letter_edits import edit_letter, read_draft
 from conveyor_router.dashboard.page_data import encoded
 from conveyor_router.dashboard.page_pollers import Page, PagePollers
+from conveyor_router.dashboard.registry_view import registry_view
 from conveyor_router.dashboard.shared_poller import Items
 from conveyor_router.dashboard.viewers import ACTIONS, Viewer
 from conveyor_router.history.store import HistoryStore
@@ -132,6 +134,7 @@ def application(
         Route("/events/pipelines/{namespace:str}/{name:str}", events),
         Route("/pipelines/{namespace:str}/{name:str}/{action:str}", act, methods=["POST"]),
         Route("/history/{namespace}/{name}/{period}", partial(_charts, history, viewer_of)),
+        Route("/registry/{view}", partial(_registry, viewer_of, delegate_of)),
         Mount("/static", StaticFiles(directory=STATIC)),
     ]
     if prefix := exposure.prefix:  # A proxy may either strip the prefix or forward it.
@@ -167,6 +170,20 @@ async def _charts(history: HistoryStore, viewer_of: ViewerOf, request: Request) 
     try:
         viewer_of(request).admitted(Page("pipeline", path["namespace"], path["name"]))
         data = charts(history, f"{path['namespace']}/{path['name']}", path["period"], now_ms)
+    except ControlError as error:
+        return _refusal(error)
+    return Response(orjson.dumps(data), media_type="application/json")
+
+
+async def _registry(
+    viewer_of: ViewerOf,
+    delegate_of: Callable[[Principal | None], DelegatedClient],
+    request: Request,
+) -> Response:
+    """Respond with a view of the registry."""
+    try:
+        delegate = delegate_of(viewer_of(request).principal)
+        data = await registry_view(delegate, request.path_params["view"], request.query_params)
     except ControlError as error:
         return _refusal(error)
     return Response(orjson.dumps(data), media_type="application/json")

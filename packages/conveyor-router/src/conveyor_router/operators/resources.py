@@ -139,14 +139,14 @@ def _sidecar(record: SidecarRecord, plane: ControlPlane) -> wire.Resource:
 
 def _groups(state: RouterState, plane: ControlPlane) -> Iterator[Entry]:
     for record in state.groups.values():
-        yield model.DEFAULT_NAMESPACE, record.group_id, partial(_group, record)
+        yield record.namespace or model.DEFAULT_NAMESPACE, record.name, partial(_group, record)
 
 
 def _group(record: GroupRecord) -> wire.Resource:
     return wire.Resource(
         kind="Group",
-        namespace=model.DEFAULT_NAMESPACE,
-        name=record.group_id,
+        namespace=record.namespace or model.DEFAULT_NAMESPACE,
+        name=record.name,
         group=group_message(record),
     )
 
