@@ -13,6 +13,7 @@ from conveyor_grpc.wire import (
     groups_pb2_grpc,
     history_pb2_grpc,
     identity_pb2_grpc,
+    rate_limits_pb2_grpc,
     registry_pb2_grpc,
     settings_pb2_grpc,
     sidecar_pb2_grpc,
@@ -25,6 +26,7 @@ from conveyor_router.identity.own_identity import OwnIdentity
 from conveyor_router.operators.router_admin import RouterAdminServicer
 from conveyor_router.registry_service import RegistryServicer
 from conveyor_router.sidecars.checkpoint_service import CheckpointServicer
+from conveyor_router.sidecars.rate_limit_service import RateLimitsServicer
 from conveyor_router.sidecars.sidecar_service import SidecarServicer
 
 SERVICE_NAMES = (
@@ -34,6 +36,7 @@ SERVICE_NAMES = (
     "conveyor.control.v1.CheckpointService",
     "conveyor.control.v1.RouterAdmin",
     "conveyor.control.v1.History",
+    "conveyor.control.v1.RateLimits",
 )
 IDENTITY_SERVICE = "conveyor.control.v1.IdentityService"
 
@@ -47,6 +50,7 @@ def add_services(server: Server, plane: ControlPlane) -> None:
     checkpoint_pb2_grpc.add_CheckpointServiceServicer_to_server(CheckpointServicer(plane), target)
     admin_pb2_grpc.add_RouterAdminServicer_to_server(RouterAdminServicer(plane), target)
     history_pb2_grpc.add_HistoryServicer_to_server(HistoryServicer(plane), target)
+    rate_limits_pb2_grpc.add_RateLimitsServicer_to_server(RateLimitsServicer(plane), target)
     server.offers(SERVICE_NAMES)
 
 
