@@ -16,6 +16,7 @@ from conveyor_grpc.wire import (
     rate_limits_pb2_grpc,
     registry_pb2_grpc,
     settings_pb2_grpc,
+    shadows_pb2_grpc,
     sidecar_pb2_grpc,
 )
 from conveyor_router.applications.groups_service import GroupsServicer
@@ -27,6 +28,7 @@ from conveyor_router.operators.router_admin import RouterAdminServicer
 from conveyor_router.registry_service import RegistryServicer
 from conveyor_router.sidecars.checkpoint_service import CheckpointServicer
 from conveyor_router.sidecars.rate_limit_service import RateLimitsServicer
+from conveyor_router.sidecars.shadow_directory import ShadowDirectory
 from conveyor_router.sidecars.sidecar_service import SidecarServicer
 
 SERVICE_NAMES = (
@@ -36,6 +38,7 @@ SERVICE_NAMES = (
     "conveyor.control.v1.CheckpointService",
     "conveyor.control.v1.RouterAdmin",
     "conveyor.control.v1.History",
+    "conveyor.control.v1.ShadowDirectory",
     "conveyor.control.v1.RateLimits",
 )
 IDENTITY_SERVICE = "conveyor.control.v1.IdentityService"
@@ -51,6 +54,7 @@ def add_services(server: Server, plane: ControlPlane) -> None:
     admin_pb2_grpc.add_RouterAdminServicer_to_server(RouterAdminServicer(plane), target)
     history_pb2_grpc.add_HistoryServicer_to_server(HistoryServicer(plane), target)
     rate_limits_pb2_grpc.add_RateLimitsServicer_to_server(RateLimitsServicer(plane), target)
+    shadows_pb2_grpc.add_ShadowDirectoryServicer_to_server(ShadowDirectory(plane), target)
     server.offers(SERVICE_NAMES)
 
 
