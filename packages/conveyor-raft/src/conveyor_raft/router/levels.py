@@ -135,6 +135,9 @@ A router that cannot read the manifest would assign its stages to any service wi
 
 STAGE_KEYS: Mapping[str, int] = {
     "renamedFrom": 3,
+    "circuitBreaker": 3,
+    "retryBudget": 3,
+    "slowStart": 3,
     "version": 3,
     "canary": 3,
     "autoscale": 3,

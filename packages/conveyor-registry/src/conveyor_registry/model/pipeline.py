@@ -44,6 +44,11 @@ from conveyor_registry.model.policies import (
     WatermarkPolicy,
 )
 from conveyor_registry.model.problem import Path
+from conveyor_registry.model.protection import (
+    CircuitBreakerPolicy,
+    RetryBudgetPolicy,
+    SlowStartPolicy,
+)
 from conveyor_registry.model.rate_limit import RateLimit, RateLimitGroup
 from conveyor_registry.model.scaling import AutoscalePolicy, RebalancePolicy
 from conveyor_registry.model.service import ServiceDocument
@@ -154,6 +159,12 @@ class Stage(ManifestPart):
     """Retry policy for records that the service fails to process. Does not apply to sources, which
     are retried until they can read.
     """
+    circuit_breaker: CircuitBreakerPolicy | None = None
+    """Stops the stage and holds its records while nearly all of them fail. Enabled by default."""
+    retry_budget: RetryBudgetPolicy | None = None
+    """Limits retries to a fraction of the successful records. If unset, only `retry` applies."""
+    slow_start: SlowStartPolicy | None = None
+    """Gives a new or recovered instance a reduced share of the records at first."""
     config: NestedConfig | None = None
     """String settings passed to the service with every call (`ctx.config` in Python), or a
     connector's settings, which may be nested. They override the `config` of the service document by
@@ -238,6 +249,14 @@ class Stage(ManifestPart):
             raise PydanticCustomError(
                 "stage", "a source cannot have autoscale; set it on the stages downstream"
             )
+        if named[0] is ServiceKind.SOURCE and (
+            self.circuit_breaker or self.retry_budget or self.slow_start
+        ):
+            raise PydanticCustomError(
+                "stage",
+                "circuitBreaker, retryBudget and slowStart do not apply to sources; set them on "
+                "the stage that receives the records",
+            )
         # Prefill the cached properties `kind` and `service`, since both are known here.
         vars(self).update(kind=named[0], service=getattr(self, named[0].lower()))
         return self
@@ -258,6 +277,12 @@ class Stage(ManifestPart):
         if self.service.startswith(CONNECTOR_PREFIX):
             return self.service.removeprefix(CONNECTOR_PREFIX)
         return None if document is None else document.spec.connector
+
+    @property
+    def breaker(self) -> CircuitBreakerPolicy | None:
+        """The effective circuit breaker, or None if it is disabled."""
+        policy = self.circuit_breaker or CircuitBreakerPolicy()
+        return policy if policy.enabled else None
 
     @property
     def on_miss(self) -> Miss:

@@ -21,6 +21,7 @@ from enum import Enum
 from typing import NamedTuple
 
 from conveyor_registry.model.load_balancing import LoadBalancing
+from conveyor_registry.model.protection import CircuitBreakerPolicy, RetryBudgetPolicy
 from conveyor_sdk.carrier.frame import Frame
 from conveyor_sidecar.core.stage.quarantine import Quarantine
 
@@ -155,6 +156,9 @@ class Stage:
         seeks: Increases with each seek of this source or an upstream source.
         rate_limit: The limit on its calls.
         queue_records: How many records are worth queueing, given a rate limit here or downstream.
+        breaker: Its circuit breaker, unless that is disabled.
+        retry_budget: The limit on each instance's retries.
+        slow_start_ms: The time in which a new instance reaches its full share, or 0.
         load_balancing: How the edges into it divide their records; see `core/edges/balancing.py`.
     """
 
@@ -174,6 +178,9 @@ class Stage:
     seeks: int = 0
     rate_limit: RateLimit | None = None
     queue_records: int | None = None
+    breaker: CircuitBreakerPolicy | None = None
+    retry_budget: RetryBudgetPolicy | None = None
+    slow_start_ms: int = 0
     load_balancing: LoadBalancing | None = None
 
 

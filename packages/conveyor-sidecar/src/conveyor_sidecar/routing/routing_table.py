@@ -349,6 +349,9 @@ def _stage(
             disorder_ms=watermark.max_out_of_orderness_ms, idle_ms=watermark.idle_timeout_ms
         ),
         has_windows=has_windows,
+        breaker=stage.breaker,
+        retry_budget=stage.retry_budget,
+        slow_start_ms=stage.slow_start.window_ms if stage.slow_start else 0,
         load_balancing=stage.load_balancing,
     )
 

@@ -41,6 +41,7 @@ from conveyor_sidecar.core.lanes.latest_marks import LatestMarks
 from conveyor_sidecar.core.lanes.mark_barrier import Barrier
 from conveyor_sidecar.core.lanes.partial_acks import still_open
 from conveyor_sidecar.core.messages import Done, LaneCommitMark, MarkBarrier, Nack, StableMark
+from conveyor_sidecar.core.protection.slow_start import SlowStart
 from conveyor_sidecar.core.table import Edge, Instance, InstanceKey, Order
 from conveyor_sidecar.core.timers import Timer
 
@@ -99,6 +100,7 @@ class EdgeSender:
         self.lanes: dict[int, LaneProducer] = {}
         self.balancer = LaneBalancer(context, owner)
         self._context = context
+        self.slow_start: SlowStart | None = None
         self._carrier = carrier
         self._owner = owner
         self._version = version
@@ -230,6 +232,8 @@ class EdgeSender:
                 self._reclaim(lane)
         if self._slow_policy is not None:
             self._relieve(self._slow_policy)
+        if self.slow_start is not None:
+            self.slow_start.advance(self.lanes, self._outliers.set_aside)
         if self._recalls or self._keys.is_active:
             self._route_keys()
         elif not self.ordered and len(self.lanes) > 1 and self._outliers.set_aside:
@@ -257,6 +261,7 @@ class EdgeSender:
             self.ordered
             or self._slow_policy is not None
             or self._overflow is not None
+            or self.slow_start is not None
             or len(frame.body) > context.options.frame_bytes
             or context.saves_turns(1)
             or (len(lanes) > 1 and self._outliers.set_aside)

@@ -28,6 +28,7 @@ from conveyor_sidecar.core.journal.journal import Ids, Routing, ids_of
 from conveyor_sidecar.core.lanes.ack_tracking import TrackedFrame
 from conveyor_sidecar.core.lanes.lane import LaneProducer
 from conveyor_sidecar.core.lanes.mark_barrier import Barrier
+from conveyor_sidecar.core.protection.slow_start import updated_slow_start
 from conveyor_sidecar.core.stage.dead_letters import DeadLetterOwner, PendingDeadLetters
 from conveyor_sidecar.core.table import Order, Pipeline, Slow
 
@@ -113,6 +114,9 @@ class OutEdges:
             sender.go_on_in(pipeline.version)
             sender.balancer.update(pipeline, edge, self._owner.key)
             sender.update(pipeline.instances_of(edge.consumer))
+            sender.slow_start = updated_slow_start(
+                self._context, sender.slow_start, sender.balancer, pipeline, edge
+            )
             self._senders.append(sender)
         self.consumers = frozenset(edge.consumer for edge in edges)
 
@@ -143,7 +147,8 @@ class OutEdges:
 
     def policy_reports(self) -> list[PolicyReport]:
         """Return the state of the edges' routing policies."""
-        return [report for one in self._senders for report in one.balancer.reports(one.edge)]
+        found = [report for one in self._senders for report in one.balancer.reports(one.edge)]
+        return found + [one.slow_start.report(one.edge) for one in self._senders if one.slow_start]
 
     def held(self) -> Iterator[tuple[str, str, Ids]]:
         """Yield the state, the consumer and the IDs of the unacknowledged records."""

@@ -40,6 +40,9 @@ from conveyor_sidecar.core.lanes.ack_tracking import (
 )
 from conveyor_sidecar.core.lanes.partial_acks import apart
 from conveyor_sidecar.core.limits.throttle import Throttle
+from conveyor_sidecar.core.protection.breaker import Breaker, BreakerOwner
+from conveyor_sidecar.core.protection.retry_budget import RetryBudget
+from conveyor_sidecar.core.protection.waiting_records import WaitingRecords
 from conveyor_sidecar.core.stage.bad_rows import has_skipped_rows, without_rows
 from conveyor_sidecar.core.stage.call_pace import CallPace, late_reason
 from conveyor_sidecar.core.stage.call_size import CallSize
@@ -61,7 +64,7 @@ _WITH_REST = 1.25
 """A call may exceed its share by this factor, to avoid splitting a frame for a small remainder."""
 
 
-class CallOwner(Caller, DeadLetterOwner, Protocol):
+class CallOwner(Caller, DeadLetterOwner, BreakerOwner, Protocol):
     """The instance that makes the calls (`runner.Runner`)."""
 
     stage: Stage
@@ -130,6 +133,9 @@ class Calls:
         self._linger: Timer | None = None
         self.throttle: Throttle | None = None
         self.records = self.rows = 0
+        waiting = WaitingRecords(self._turns, self._again, self._give_back)
+        self.breaker = Breaker(context, owner, waiting)
+        self.retry_budget: RetryBudget | None = None
 
     @property
     def open(self) -> int:
@@ -191,6 +197,8 @@ class Calls:
         if not self.records:
             self._stalled_ms = None
         self._count(tracked.frame, 1)
+        if self.breaker.outage is not None:
+            self.breaker.arrived(tracked)
         for part in set_apart(
             tracked, self._context.suspects.among(self._owner.key, tracked.frame)
         ):
@@ -203,13 +211,22 @@ class Calls:
         if self._process is None:
             self._pace = process.take_pace(self._owner.key) or self._pace
         self._process = process
+        concurrency = max(1, service.concurrency_max)
+        is_probe = self.breaker.outage is not None
+        if is_probe and service is not self._service:
+            self.breaker.end_wait()  # The service has restarted, perhaps with a fix.
         self._service, self._pace.timeout_ms = service, self._owner.stage.timeout_ms
         batch = self._owner.stage.batch
         records_max = min(batch.records, service.batch_records_max or batch.records)
         records_max = min(records_max, self._pace.records)
         bytes_max = min(batch.bytes, service.batch_bytes_max or batch.bytes)
         bytes_max = self._size.limit(service, bytes_max)
-        while len(self._open) < max(1, service.concurrency_max):
+        if is_probe:
+            if self._open or not self.breaker.prepare_probe():
+                process.stand_back(self._owner)
+                return
+            records_max = concurrency = 1
+        while len(self._open) < concurrency:
             if not (self._again or self._turns.has_some):
                 break
             while self._again and self._discard(self._again[0]):
@@ -258,6 +275,7 @@ class Calls:
         context = self._context
         if (
             self.waits
+            or self.breaker.outage is not None
             or self.throttle is not None
             or (frame.rows_column and not service.accepts_tables)
             or len(self._open) >= min(_ENOUGH_CALLS, max(1, service.concurrency_max))
@@ -343,6 +361,8 @@ class Calls:
     def succeeded(self, records: int) -> None:
         """Note that the service has processed this many records of a call."""
         self.recent_failures.successes += records
+        if self.retry_budget is not None:
+            self.retry_budget.succeeded(records)
         if records:
             self._stalled_ms = self._context.now_ms if self._open else None
 
@@ -371,6 +391,9 @@ class Calls:
         if kind is CallFailureKind.LOST:
             # Only crashes during which the process had no other call count against these records.
             tries = 0 if tracked.suspicion is None else tracked.suspicion.deaths_alone
+        if self.breaker.call_failed(tracked, reason, tries):
+            self._refused(tracked, wish_ms)
+            return
         if tracked.frame.count == 1 and self._given_up(tracked, tries, reason, detail):
             self.worked_off(tracked)
             return
@@ -457,6 +480,9 @@ class Calls:
             call.deadline.cancel()
             call.process.let_go(call_id)
             self._context.emit(CancelCall(call_id))
+        self.breaker.end_wait()
+        if self.retry_budget is not None:
+            self.retry_budget.close()
         for timer in self._delayed:
             timer.cancel()
         self._context.counters(self._owner.key).abandoned += self.rows
@@ -637,6 +663,8 @@ class Calls:
         """Retry the same records later, without counting an attempt."""
         self._context.counters(self._owner.key).retried += tracked.frame.rows
         tracked.refusals += 1
+        if not self.breaker.is_releasing:
+            self.breaker.back_off()
         policy = self._owner.stage.retry
         self._delay(tracked, backoff_ms(policy, tracked.refusals, wish_ms, self._context.chance))
 
@@ -664,25 +692,30 @@ class Calls:
 
         def due() -> None:
             del self._delayed[timer]
-            if failed and not self._owner.alone and self._give_back(now, failed):
-                self._count(now.frame, -1)
-            else:
+            # The last attempt stays here, because a resend could merge unordered records with
+            # others that fail.
+            moves = now.frame.key_hashes_column or now.attempt < self._owner.stage.retry.attempts
+            if not (failed and moves and not self._owner.alone and self._give_back(now, failed)):
                 self._again.append(now)
             self._context.touch(self._owner)
 
-        timer = self._context.timers.at(self._context.now_ms + wait_ms, due)
+        def backed_off() -> None:
+            if self.retry_budget is None or now.refusals or not wait_ms:
+                due()
+            else:
+                self.retry_budget.request(now.frame.count, due)
+
+        timer = self._context.timers.at(self._context.now_ms + wait_ms, backed_off)
         self._delayed[timer] = now
 
     def _give_back(self, tracked: TrackedFrame, reason: str) -> bool:
         """Return failed records to their producer for another instance, if possible."""
         if has_skipped_rows(tracked.frame):
             return False  # The producer would resend the table with its dead-lettered rows.
-        if tracked.frame.key_hashes_column:
-            return self._recall(tracked, reason)
-        # The last attempt stays here, because a resend could merge the records with others that
-        # fail.
-        last = tracked.attempt >= self._owner.stage.retry.attempts
-        return not last and self._owner.nacks.give_back(tracked, reason)
+        give_back = self._recall if tracked.frame.key_hashes_column else self._owner.nacks.give_back
+        if is_returned := not self.breaker.is_releasing and give_back(tracked, reason):
+            self._count(tracked.frame, -1)
+        return is_returned
 
     def _recall(self, failed: TrackedFrame, reason: str) -> bool:
         """Return ordered records with their queued successors, if this instance looks broken."""

@@ -44,6 +44,7 @@ from conveyor_sidecar.core.lanes.incoming_lanes import IncomingLanes
 from conveyor_sidecar.core.lanes.lane import LaneConsumer, Receipt
 from conveyor_sidecar.core.lanes.mark_barrier import Barrier
 from conveyor_sidecar.core.lanes.partial_acks import apart
+from conveyor_sidecar.core.protection.retry_budget import updated_budget
 from conveyor_sidecar.core.source.commits import Commits
 from conveyor_sidecar.core.stage.bad_rows import rows_problem
 from conveyor_sidecar.core.stage.calls import Calls
@@ -165,6 +166,9 @@ class Runner:
         found.stalled_since_ms = self.calls.stalled_since_ms
         found.refused = self._letters.refused(self.key)
         found.policies += self.out_edges.policy_reports()
+        found.policies += self.calls.breaker.reports(self.calls.rows)
+        if self.calls.retry_budget is not None:
+            found.policies.append(self.calls.retry_budget.report())
         found.deserted = int(self.service is None and found.records > 0)
         if self.service is not None and self.calls.holds_tables_for(self.service):
             found.problem = WAITS_FOR_TABLES
@@ -182,6 +186,10 @@ class Runner:
         # too.
         self.leaves = pipeline.gives_up(instance) or (instance.leaving and self._released)
         self.out_edges.update(pipeline)
+        self.calls.breaker.update(self.stage.breaker, len(pipeline.instances_of(instance.stage)))
+        self.calls.retry_budget = updated_budget(
+            self._context, self.calls.retry_budget, self.stage.retry_budget
+        )
         self.incoming_lanes.update(pipeline)
         self.ticks.update(pipeline)
         self.end_of_input.update(pipeline)
@@ -283,6 +291,8 @@ class Runner:
             untouched.clear()
         again = untouched
         problem = failures_problem(count, failures) or rows_problem(tracked.frame, failures)
+        if not problem and (failures or self.calls.breaker.is_watching):
+            failures = self.calls.breaker.review(tracked, failures)
         if not problem and failures and tracked.frame.key_hashes_column:
             last_attempt = tracked.attempt >= self.stage.retry.attempts
             again = untouched | overtakers(tracked.frame, failures, last_attempt)
@@ -340,6 +350,8 @@ class Runner:
         if problem:
             self._broke_contract(tracked, problem)
         else:
+            if self.calls.breaker.is_watching:
+                self.calls.breaker.review(tracked, ())
             self._worked_off(tracked, count)
 
     def _broke_contract(self, tracked: TrackedFrame, problem: str) -> None:
