@@ -5,9 +5,10 @@ A canary that is not admitted gets no records, and the stable instances are unaf
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from conveyor_raft.router.records import ServiceRecord, ServiceType
+from conveyor_registry.core.matching import Candidate
 from conveyor_registry.model import Pipeline
 from conveyor_registry.model.policies import Delivery
 
@@ -20,6 +21,14 @@ _SHARED_TRAITS = (
     "needs_stable_offsets",
 )
 """The delivery guarantee and the record IDs depend on these."""
+
+
+def admitted_canaries(
+    pipeline: Pipeline, found: Sequence[Candidate], stable: Iterable[Candidate]
+) -> list[Candidate]:
+    """Return those candidates of the canary's version that can run beside the stable ones."""
+    services = [one.service for one in stable]
+    return [o for o in found if o.usable and not canary_objection(pipeline, o.service, services)]
 
 
 def canary_objection(

@@ -3,7 +3,7 @@
 By default, a stage matches the services in the pipeline's namespace that report its service name in
 `Describe`. A service document can instead identify a third-party process by port, by a gRPC service
 that reflection lists, or by labels. It can also name a static endpoint, which any live sidecar of
-the namespace can call.
+the namespace can call. A stage's `version` narrows the choice to services that report it.
 
 A service's own description takes precedence over the document's `declares`, which applies only to
 services that do not describe themselves.
@@ -29,6 +29,7 @@ from conveyor_raft.router.records import (
     ServiceType,
     SidecarRecord,
 )
+from conveyor_registry.core.stage_versions import after_verdict, after_verdicts
 from conveyor_registry.model import (
     DocumentKey,
     DocumentRefused,
@@ -257,7 +258,7 @@ class Matcher:
         namespace = record.pipeline_id.partition("/")[0]
         connector = connector or self.connector(record.pipeline_id, stage)
         if connector is None:
-            return self.candidates(namespace, stage)
+            return self.candidates(namespace, after_verdict(record, stage))
         built = self.built(record, stage.id, connector, record.hosts.get(stage.id, ()))
         return [one for one in built if not one.service.problem]
 
@@ -392,7 +393,7 @@ class Matcher:
         recorded = self._facts.pipelines.get(pipeline.id)
         fresh = {document.key: document for document in extra}
         found: list[ServiceTraits] = []
-        for stage in pipeline.stages:
+        for stage in after_verdicts(recorded, pipeline).stages:
             key = DocumentKey(stage.kind, pipeline.namespace, stage.service)
             document = fresh.get(key) or self.document(
                 pipeline.namespace, stage.kind, stage.service
@@ -413,8 +414,12 @@ class Matcher:
         kind = stage.kind
         match = None if document is None else choice_of(document)
         if match is None:
-            return self._by_name.get((namespace, kind, stage.service), [])
-        return [one for one in self._by_kind.get((namespace, kind), ()) if fits(one, match)]
+            found = self._by_name.get((namespace, kind, stage.service), [])
+        else:
+            found = [one for one in self._by_kind.get((namespace, kind), ()) if fits(one, match)]
+        if stage.version is None:
+            return found
+        return [one for one in found if one.version == stage.version]
 
 
 def _name_of(record: ServiceRecord) -> _Name:

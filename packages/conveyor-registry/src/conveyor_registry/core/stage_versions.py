@@ -41,10 +41,25 @@ def after_verdict(record: PipelineRecord, stage: Stage) -> Stage:
     )
 
 
-def version_on_trial(record: PipelineRecord, stage: Stage) -> str | None:
-    """Return the version of a stage's canary, or None if it has none or has a verdict."""
-    canary = after_verdict(record, stage).canary
-    return None if canary is None else canary.version
+def after_verdicts(record: PipelineRecord | None, pipeline: Pipeline) -> Pipeline:
+    """Apply `after_verdict` to every stage."""
+    if record is None or not record.canaries:
+        return pipeline
+    stages = tuple(after_verdict(record, stage) for stage in pipeline.stages)
+    return pipeline.model_copy(update={"spec": pipeline.spec.model_copy(update={"stages": stages})})
+
+
+def canary_version(record: PipelineRecord, stage: Stage) -> str | None:
+    """Return the version of a stage's canary, or None if it has none or that was promoted."""
+    if stage.canary is None or after_verdict(record, stage).version == stage.canary.version:
+        return None
+    return stage.canary.version
+
+
+def running_trials(record: PipelineRecord) -> dict[str, int]:
+    """Return the IDs of the trials that have no verdict, by stage."""
+    trials = record.canaries.items()
+    return {stage: one.started_ms for stage, one in trials if one.phase is CanaryPhase.RUNNING}
 
 
 def departing(

@@ -132,8 +132,8 @@ class CanaryTrials:
     ) -> Observation:
         key = record.pipeline_id, stage.id
         reports = {
-            report.boot_id: report.stages[key]
-            for report in self._plane.counters.reports_on(*key)
+            (sidecar_id, report.boot_id): report.stages[key]
+            for sidecar_id, report in self._plane.counters.reporters(*key).items()
             if report.stages[key].trial.trial == trial.started_ms
         }
         peaks = [o.peaks for one in reports.values() for o in one.policies if o.policy == POLICY]
@@ -147,7 +147,7 @@ class CanaryTrials:
         timeouts = [stage.resolved(document).timeout_ms, *(one.call_timeout_ms for one in canaries)]
         return Observation(
             self._plane.now_ms(),
-            {boot_id: trial_tally(one.trial) for boot_id, one in reports.items()},
+            {boot: trial_tally(one.trial) for boot, one in reports.items()},
             is_serving=bool(canaries) and record.phase is PipelinePhase.RUNNING,
             is_stuck=canary_ms > max(STUCK_MIN_MS, OVERTIME * max(timeouts), 2 * stable_ms),
         )
