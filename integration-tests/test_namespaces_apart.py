@@ -52,6 +52,7 @@ def as_bytes(document: dict[str, Any]) -> bytes:
 
 TEXTS = {
     "namespace": "shop",
+    "namespace_filter": "",
     "pipeline": "shop/flights",
     "name": "flights",
     "kind": "Pipeline",

@@ -176,7 +176,7 @@ def test_whoever_lets_others_in_does_so_for_his_own_namespace() -> None:
 
 
 def test_what_is_found_in_every_namespace_is_looked_for_in_the_callers_own() -> None:
-    """All consumer groups are in the default namespace."""
+    """The groups of RegistryService are in the default namespace."""
     local = Principal(Role.READER, "eve", "default")
     request = admin_pb2.GetRequest(kind="Sidecar", name="bank-1")
     check_request(local, request)

@@ -25,6 +25,7 @@ from conveyor_grpc.server import Server, ServerOptions
 pytestmark = pytest.mark.asyncio
 TEXTS = {
     "namespace": "shop",
+    "namespace_filter": "",
     "pipeline": "shop/flights",
     "sidecar_id": "pod-a",
     "kind": "Pipeline",
@@ -48,6 +49,12 @@ control.v1.Barrier/Prepare - -
 control.v1.CheckpointService/CommitPositions s s
 control.v1.CheckpointService/GetPositions sroA sroA
 control.v1.ConnectorChecks/Check oA oA
+control.v1.ConsumerGroups/CommitOffsets soA soA
+control.v1.ConsumerGroups/DescribeGroup sroAR sroAR
+control.v1.ConsumerGroups/HeartbeatGroup soA soA
+control.v1.ConsumerGroups/JoinGroup soA soA
+control.v1.ConsumerGroups/LeaveGroup soA soA
+control.v1.ConsumerGroups/ResetOffsets oA oA
 control.v1.DeadLetters/Drop oA oA
 control.v1.DeadLetters/Edit oA oA
 control.v1.DeadLetters/ListGroups roA roA
@@ -77,6 +84,7 @@ control.v1.RegistryService/JoinGroup A A
 control.v1.RegistryService/LeaveGroup A A
 control.v1.RegistryService/ListServices sbrofAR sroAR
 control.v1.RegistryService/Register soA soA
+control.v1.RegistryService/WatchServices sroAR sroAR
 control.v1.RemoteScan/Scan - -
 control.v1.RouterAdmin/Apply oA oA
 control.v1.RouterAdmin/Audit roA roA

@@ -67,6 +67,15 @@ _SERVICES: Mapping[str, Mapping[str, frozenset[Role]]] = {
         "LeaveGroup": _SIDECARS | _OPERATORS,
         "HeartbeatGroup": _SIDECARS | _OPERATORS,
         "GetGroup": _MEMBERS,
+        "WatchServices": _MEMBERS,
+    },
+    "conveyor.control.v1.ConsumerGroups": {
+        "JoinGroup": _SIDECARS | _OPERATORS,
+        "HeartbeatGroup": _SIDECARS | _OPERATORS,
+        "LeaveGroup": _SIDECARS | _OPERATORS,
+        "CommitOffsets": _SIDECARS | _OPERATORS,
+        "DescribeGroup": _MEMBERS,
+        "ResetOffsets": _OPERATORS,
     },
     "conveyor.control.v1.IdentityService": {
         "Join": frozenset({Role.NEWCOMER}),
@@ -213,8 +222,10 @@ def _namespaces_in(request: Any) -> Iterator[str]:
         yield _OF_NAMESPACES
     if "namespace" in fields:
         yield request.namespace or _DEFAULT_NAMESPACE
-    elif "group_id" in fields:  # All consumer groups are in the default namespace.
+    elif "group_id" in fields:  # RegistryService reaches only the default namespace's groups.
         yield _DEFAULT_NAMESPACE
+    if "namespace_filter" in fields and request.namespace_filter:
+        yield request.namespace_filter
     if "pipeline" in fields:
         yield request.pipeline.partition("/")[0]
     if "selection" in fields:
