@@ -20,9 +20,10 @@ from conveyor_raft.router import (
     StageSlot,
 )
 from conveyor_raft.router.commands import SingleCommand
+from conveyor_registry.core.canary_admission import admitted_canaries
 from conveyor_registry.core.ends_of_input import EndsOfInput
 from conveyor_registry.core.entries import lists
-from conveyor_registry.core.handover import HandOver, surplus_of
+from conveyor_registry.core.handover import HandOver
 from conveyor_registry.core.hosting import PipelineHosts, StageHosts
 from conveyor_registry.core.load import Load
 from conveyor_registry.core.matching import (
@@ -45,6 +46,7 @@ from conveyor_registry.core.stage_databases import (
 )
 from conveyor_registry.core.stage_needs import unmet_needs
 from conveyor_registry.core.stage_origins import StageOrigin, origins_of
+from conveyor_registry.core.stage_versions import after_verdicts, departing, with_version
 from conveyor_registry.core.tick_partitions import tick_commands
 from conveyor_registry.core.zones import ranked_by_zone
 from conveyor_registry.model import (
@@ -80,7 +82,7 @@ class PipelineSteps:
         connectors: The connector of each stage that has one.
         lacks: The stage that the pipeline is waiting for, if any.
         meant: The registered service name that is suggested for that stage.
-        surplus: The instances that exceed their stage's parallelism.
+        surplus: The instances that exceed their stage's parallelism or run an unused version.
         gates: The gate of each stage with a `rebalance` policy.
     """
 
@@ -136,7 +138,7 @@ class PipelineSteps:
                     self.gates[stage.id] = RebalanceGate(
                         stage.rebalance, now_ms, round_ms, skips_waits=seen.skips_waits
                     )
-            self._run(self.pipeline, hosts, seen)
+            self._run(after_verdicts(record, self.pipeline), hosts, seen)
         else:
             reason = f"this release cannot read the document: {self._unreadable}"
             self._phase(PipelinePhase.PENDING, reason)
@@ -183,7 +185,7 @@ class PipelineSteps:
         filters: tuple[Mapping[str, StageHosts | StageOrigin | StageDatabase], ...]
         filters = (hosts.stages, origins, databases)
         left_out = {o: why for some in filters for o, one in some.items() if (why := one.reason)}
-        placement = self._place(pipeline, candidates, sources)
+        placement = self._place(pipeline, hosts, candidates, sources)
         resumed = self._resume(sources, placement)
         read = [
             stage
@@ -283,11 +285,12 @@ class PipelineSteps:
     def _place(
         self,
         pipeline: Pipeline,
+        hosts: PipelineHosts,
         candidates: Mapping[str, Sequence[Candidate]],
         sources: Mapping[str, SourcePartitions],
     ) -> _Placement:
         placement: _Placement = {}
-        surplus = surplus_of(pipeline, self._instances, self._state.sidecars)
+        surplus = departing(self._state, self._record, pipeline, self._instances)
         self.surplus = [row for row in self._instances if (row.stage, row.index) in surplus]
         for stage in pipeline.stages:
             rows = self._rows[stage.id]
@@ -300,7 +303,15 @@ class PipelineSteps:
             else:
                 held = {row.index for row in rows if self._hand_over.works_off(row, surplus)}
             ranked = ranked_by_zone(self._state, stage.load_balancing, candidates[stage.id])
-            chosen = place(current, ranked, wanted, self._load, held)
+            if stage.canary is None:
+                chosen = place(current, ranked, wanted, self._load, held)
+            else:
+                canaries = hosts.candidates(with_version(stage, stage.canary.version))
+                keys = {one.key for one in canaries}
+                on_trial = {index: key for index, key in current.items() if key in keys}
+                chosen = place(current, ranked, wanted, self._load, {*held, *on_trial})
+                canaries = admitted_canaries(pipeline, canaries, chosen.values())
+                chosen |= place(on_trial, canaries, wanted, self._load, {*held, *chosen})
             self._leaving[stage.id] = {index: current[index] for index in held - chosen.keys()}
             self._load.come(one.sidecar_id for one in chosen.values())
             placement[stage.id] = chosen

@@ -27,13 +27,13 @@ from conveyor_raft.router.records import (
     SidecarRecord,
 )
 from conveyor_raft.router.state import RouterState
-from conveyor_registry.core.handover import surplus_of
 from conveyor_registry.core.matching import (
     applied_document,
     config_digest,
     effective,
     parsed_pipeline,
 )
+from conveyor_registry.core.stage_versions import canary_version, departing
 from conveyor_registry.model import DocumentRefused, Pipeline, ServiceDocument, connector_of
 from conveyor_registry.model.load_balancing import weight_in, zone_in
 
@@ -72,6 +72,7 @@ class TableInstance:
     """Whether its service has disappeared and has not been replaced yet."""
     zone: str = ""
     weight: int = 1
+    canary: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,6 +165,7 @@ class StageFacts:
     kind: ServiceType
     service: str
     document: ServiceDocument | None
+    canary_version: str | None = None
 
 
 _UNREADABLE = StageFacts(ServiceType.TRANSFORM, "", None)
@@ -179,6 +181,11 @@ class InstanceFacts:
     service: ServiceRecord | None
     stage: StageFacts
     leaving: bool
+
+    @property
+    def canary(self) -> bool:
+        """Whether the instance runs a canary that has not been promoted."""
+        return self.service is not None and self.service.version == self.stage.canary_version
 
     @property
     def deserted(self) -> bool:
@@ -200,7 +207,7 @@ class PipelineFacts:
             self._pipeline: Pipeline | None = parsed_pipeline(record.manifest)
         except DocumentRefused:
             self._pipeline = None
-        self._stages = {} if self._pipeline is None else _stage_facts(state, self._pipeline)
+        self._stages = {} if self._pipeline is None else _stage_facts(state, record, self._pipeline)
 
     @property
     def document_keys(self) -> frozenset[tuple[str, str, str]]:
@@ -252,18 +259,18 @@ class PipelineFacts:
         ]
         surplus: Collection[tuple[str, int]] = ()
         if self._pipeline is not None:
-            surplus = surplus_of(self._pipeline, rows, sidecars)
+            surplus = departing(state, self.record, self._pipeline, rows)
         for row in rows:
             yield self._instance(row, (row.stage, row.index) in surplus)
 
     def some(self, names: Iterable[tuple[str, int]]) -> Iterator[InstanceFacts] | None:
         """Like `instances`, but only for the given `(stage, index)` pairs.
 
-        Returns None if a stage has a `parallelism`. Whether an instance is leaving then depends on
-        the others, so the caller must use `instances`.
+        Returns None if a stage has a `parallelism` or `version`. Whether an instance is leaving
+        then depends on the others, so the caller must use `instances`.
         """
         stages = () if self._pipeline is None else self._pipeline.stages
-        if any(stage.parallelism for stage in stages):
+        if any(stage.parallelism or stage.version is not None for stage in stages):
             return None
         state, pipeline_id = self._state, self.record.pipeline_id
         rows = [state.instances.get((pipeline_id, *name)) for name in names]
@@ -321,12 +328,16 @@ def seeks_of(state: RouterState, pipeline_id: str) -> dict[str, int]:
     return seeks
 
 
-def _stage_facts(state: RouterState, pipeline: Pipeline) -> dict[str, StageFacts]:
+def _stage_facts(
+    state: RouterState, record: PipelineRecord, pipeline: Pipeline
+) -> dict[str, StageFacts]:
     facts = {}
     for stage in pipeline.stages:
         kind, service = stage.kind, stage.service
         document = applied_document(state.manifests, pipeline.namespace, kind, service)
-        facts[stage.id] = StageFacts(ServiceType(kind.value), service, document)
+        facts[stage.id] = StageFacts(
+            ServiceType(kind.value), service, document, canary_version(record, stage)
+        )
     return facts
 
 
@@ -364,6 +375,7 @@ def table_instance(facts: InstanceFacts) -> TableInstance:
         health=health,
         leaving=facts.leaving,
         deserted=facts.deserted,
+        canary=facts.canary,
         zone=zone_in(service.labels, sidecar.labels),
         weight=weight_in(service.labels, sidecar.labels),
     )

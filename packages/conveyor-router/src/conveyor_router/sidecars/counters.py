@@ -265,6 +265,10 @@ class CountersBook:
         """Return the last heartbeat that this leader received from a sidecar."""
         return self._reports.get(sidecar_id)
 
+    def reporters(self, pipeline: str, stage: str) -> dict[str, SidecarReport]:
+        """Return the reports that include a stage, by sidecar."""
+        return self._of_stage.get((pipeline, stage), {})
+
     def redriven(self) -> frozenset[str]:
         """Return the pipelines that have a redrive in progress."""
         return frozenset(
@@ -348,7 +352,7 @@ class CountersBook:
 
     def _reports_on(self, pipeline: str, stage: str) -> Collection[SidecarReport]:
         """Return the reports that include a stage."""
-        return self._of_stage.get((pipeline, stage), {}).values()
+        return self.reporters(pipeline, stage).values()
 
     def _fold(self, sidecar_id: str, report: SidecarReport | None, wall_ms: int) -> None:
         if report is None:

@@ -106,7 +106,11 @@ class StagePart:
     def __init__(self, instances: list[InstancePart]) -> None:
         self.instances = instances
         self.digest = sum(part.digest for part in instances)
-        staying = (part for part in instances if not (part.facts.leaving or part.facts.deserted))
+        staying = (
+            part
+            for part in instances
+            if not (part.facts.leaving or part.facts.deserted or part.facts.canary)
+        )
         self.witnesses = list(islice(staying, 2)) or instances[:2]
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from conveyor_grpc.convert.call_tallies import tally_message
 from conveyor_grpc.convert.latency import packed_latency
 from conveyor_grpc.convert.policy_reports import policy_messages
 from conveyor_grpc.wire import sidecar_pb2 as wire
@@ -171,5 +172,6 @@ def _stage(pipeline: str, stage: str, counters: StageCounters) -> wire.StageCoun
         busy_ms=int(counters.busy_ms),
         settled=counters.settled,
         calls_failed=counters.calls_failed,
+        trial=None if counters.trial is None else tally_message(counters.trial),
         latency=packed_latency(counters.latency.records),
     )

@@ -154,6 +154,8 @@ class Stage:
         identity: Its name in record IDs, which a rename does not change; empty for `name`.
         table_output: What its service emits for a table.
         seeks: Increases with each seek of this source or an upstream source.
+        trial: The ID of its canary's trial, or 0 if none is running.
+        canary_share: The share of the records that its canary instances get.
         rate_limit: The limit on its calls.
         queue_records: How many records are worth queueing, given a rate limit here or downstream.
         breaker: Its circuit breaker, unless that is disabled.
@@ -176,6 +178,8 @@ class Stage:
     identity: str = ""
     table_output: TableOutput = TableOutput.ROWS
     seeks: int = 0
+    trial: int = 0
+    canary_share: float = 0
     rate_limit: RateLimit | None = None
     queue_records: int | None = None
     breaker: CircuitBreakerPolicy | None = None
@@ -250,6 +254,7 @@ class Instance:
         deserted: Whether its service is gone and has not been replaced yet.
         zone: Its zone, or an empty string.
         weight: Its relative capacity; 0 for a standby.
+        canary: Whether it runs a version on trial, and so returns the records that it fails.
     """
 
     stage: str
@@ -263,6 +268,7 @@ class Instance:
     deserted: bool = False
     zone: str = ""
     weight: int = 1
+    canary: bool = False
 
     @property
     def place(self) -> tuple[int, str, str, str]:
@@ -365,15 +371,21 @@ class Pipeline:
         found = (instance for instance in self.instances if instance.stage == stage)
         return tuple(sorted(found, key=lambda instance: instance.index))
 
+    def stable_instances_of(self, stage: str) -> list[Instance]:
+        """Return a stage's instances except its canaries, ordered by index."""
+        return [one for one in self.instances_of(stage) if not one.canary]
+
     def gives_up(self, instance: Instance) -> bool:
         """Return whether an instance is leaving and another instance can take its work."""
-        stays = (not one.leaving for one in self.instances if one.stage == instance.stage)
-        return instance.leaving and any(stays)
+        stays = (
+            not (one.leaving or one.canary) for one in self.instances if one.stage == instance.stage
+        )
+        return instance.leaving and (instance.canary or any(stays))
 
     @property
     def interrupted(self) -> bool:
         """Whether a stage has lost all its services, so that its records cannot complete."""
-        served = {one.stage for one in self.instances if not one.deserted}
+        served = {one.stage for one in self.instances if not (one.deserted or one.canary)}
         return any(
             one.stage not in served and self.stages[one.stage].kind is not StageKind.SOURCE
             for one in self.instances

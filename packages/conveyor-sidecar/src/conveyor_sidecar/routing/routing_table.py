@@ -131,9 +131,9 @@ class RoutingTable:
         self.routes = Routes()
 
     def endpoints(self, pipeline: str, stage: str) -> tuple[str, ...]:
-        """Return the endpoints of a stage's instances; empty if the stage is unknown."""
+        """Return the endpoints of a stage's stable instances; empty if the stage is unknown."""
         found = self.routes.table.pipelines.get(pipeline)
-        return tuple(item.endpoint for item in found.instances_of(stage)) if found else ()
+        return tuple(item.endpoint for item in found.stable_instances_of(stage)) if found else ()
 
     def swap(self, new: Routes) -> Routes:
         """Replace the routes and return the previous ones."""
@@ -206,7 +206,7 @@ def _part(
 ) -> Part:
     pipeline = model.Pipeline.parse(entry.manifest)
     documents = {(o.kind, o.name): model.ServiceDocument.parse(o.document) for o in entry.documents}
-    offers = {item.stage: item for item in entry.instances}
+    offers = {item.stage: item for item in entry.instances if not item.canary}
     keyed = {edge.from_stage for edge in pipeline.edges if edge.order is model.Order.KEY}
     spilling = [edge.from_stage for edge in pipeline.edges if edge.slow is model.Slow.SPILL]
     graph = model.Graph.of(pipeline)
@@ -219,6 +219,8 @@ def _part(
         stages[stage.id] = built = replace(
             _stage(stage, document, offers.get(stage.id)),
             spills=stage.id in spills,
+            trial=entry.trials.get(stage.id, 0),
+            canary_share=stage.canary.share if stage.canary and stage.id in entry.trials else 0,
             quarantine=_quarantine(entry, stage.id),
             identity=_identity(entry, stage.id),
             table_output=table_output(pipeline, stage.id, entry.table_stages),
@@ -386,6 +388,7 @@ def _instance(item: table_pb2.StageInstance) -> routes.Instance:
         boot_id=item.boot_id,
         leaving=item.leaving,
         deserted=item.deserted,
+        canary=item.canary,
         zone=item.zone,
         weight=item.weight if item.HasField("weight") else 1,
     )

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
+from conveyor_sdk.carrier.call_tally import TrialTally
 from conveyor_sdk.carrier.policy_report import PolicyReport
 from conveyor_sidecar.core.account.latency import LatencyHistogram
 from conveyor_sidecar.core.account.ledger import EdgeAccount
@@ -39,6 +40,7 @@ class StageCounters:
         calls_late: The number of those calls that timed out.
         credit_wait_ms: The time for which records were ready but no consumer had granted credit.
         latency: For a source, the times from reading records until their acknowledgement.
+        trial: The call results during the latest trial of a canary.
         busy_ms: The time in calls, weighted by the share of the service's handlers in use.
     """
 
@@ -62,6 +64,7 @@ class StageCounters:
     calls_late: int = 0
     credit_wait_ms: int = 0
     latency: LatencyHistogram = field(default_factory=LatencyHistogram)
+    trial: TrialTally | None = None
     busy_ms: float = 0
 
     @property

@@ -26,6 +26,7 @@ from conveyor_sidecar.core.account.statistics import Backlog
 from conveyor_sidecar.core.callbacks import Part
 from conveyor_sidecar.core.context import EngineContext
 from conveyor_sidecar.core.edges.balancing import LaneBalancer
+from conveyor_sidecar.core.edges.canary_split import CanarySplit
 from conveyor_sidecar.core.edges.edge_queue import EdgeQueue, EdgeQueues
 from conveyor_sidecar.core.edges.key_routing import PARKED, KeyRouting
 from conveyor_sidecar.core.edges.outliers import Outliers
@@ -118,6 +119,7 @@ class EdgeSender:
         self._overflow = overflow
         self._outliers = Outliers()
         self._keys = KeyRouting(self._outliers, self._say_ejected)
+        self._split: CanarySplit | None = None
         self._recalls: dict[int, Recall] = {}
         """The recalls in progress, by instance. Their lanes are paused."""
 
@@ -130,6 +132,13 @@ class EdgeSender:
     def set_aside(self) -> Mapping[int, str]:
         """The ejected consumers, which get only probe records, with the reasons."""
         return self._outliers.set_aside
+
+    @property
+    def _stable_lanes(self) -> dict[int, LaneProducer]:
+        """The lanes that are balanced and watched for outliers: all but those to canaries."""
+        if self._split is None:
+            return self.lanes
+        return {n: lane for n, lane in self.lanes.items() if n not in self._split.instances}
 
     @property
     def _waiting(self) -> bool:
@@ -153,8 +162,12 @@ class EdgeSender:
             if lane.name.version != version:
                 lane.name = replace(lane.name, version=version)
 
-    def update(self, consumers: Sequence[Instance]) -> None:
+    def update(self, consumers: Sequence[Instance], canary_share: float = 0) -> None:
         """Keep one lane to each of `consumers`, and requeue the records of other lanes."""
+        if self.ordered and all(one.canary for one in consumers):
+            consumers = ()  # Most keys would have no instance.
+        if (split := CanarySplit.of(consumers, canary_share)) != self._split:
+            self._split = self._keys.split = split
         wanted = {instance.index: instance for instance in consumers}
         returned: list[TrackedFrame] = []
         for index, lane in list(self.lanes.items()):
@@ -165,7 +178,7 @@ class EdgeSender:
         for index, target in wanted.items():
             if index not in self.lanes:
                 self._open(target)
-        self._outliers.keep_only(self.lanes)
+        self._outliers.keep_only(self._stable_lanes)
         self._keys.weights = self.balancer.key_weights
         self._send_again(returned)
         self._context.touch(self._owner)
@@ -259,6 +272,7 @@ class EdgeSender:
         context, lanes = self._context, self.lanes
         if (
             self.ordered
+            or self._split is not None
             or self._slow_policy is not None
             or self._overflow is not None
             or self.slow_start is not None
@@ -324,7 +338,7 @@ class EdgeSender:
         # An acknowledgement repeated while a lane resumes does not show that it has caught up.
         if self._slow_policy is not None and lane.ready and not self._waiting:
             self._slow_policy.caught_up()
-        if len(self.lanes) > 1:
+        if len(self.lanes) > 1 and lane.target.index in self._stable_lanes:
             records = sum([tracked.frame.count for tracked in tracked_frames]) - given_back
             if self.ordered:
                 dead = sum([len(report.dead_letters) for report in done.reports])
@@ -356,7 +370,9 @@ class EdgeSender:
             return
         self._context.budget.bytes += len(tracked.frame.body)
         self._queues[_ANOTHER].append(tracked, now_ms)
-        if self._outliers.failed(index, tracked.frame.count, nack.reason, now_ms):
+        if index in self._stable_lanes and self._outliers.failed(
+            index, tracked.frame.count, nack.reason, now_ms
+        ):
             self._say_ejected(index, nack.reason)
 
     def granted(self) -> None:
@@ -472,7 +488,9 @@ class EdgeSender:
         """Queue the records of closed lanes, ahead of all others."""
         gate = self._rebalance_gate
         # A closed gate may be waiting for a recall that ended with its lane.
-        if self.ordered and (self._keys.refresh(self.lanes, self._context.now_ms) or gate.closed):
+        if self.ordered and (
+            self._keys.refresh(self._stable_lanes, self._context.now_ms) or gate.closed
+        ):
             self._reroute(returned)
         else:
             self._return(returned)
@@ -480,7 +498,7 @@ class EdgeSender:
     def _route_keys(self) -> None:
         """On an ordered edge: finish recalls and trials, and probe ejected instances."""
         now_ms = self._context.now_ms
-        changed = self._keys.refresh(self.lanes, now_ms)
+        changed = self._keys.refresh(self._stable_lanes, now_ms)
         returned: list[TrackedFrame] = []
         for index in [index for index in self._recalls if not self.lanes[index].retained]:
             returned += self._keys.returned(index, self._recalls.pop(index).take(), now_ms)
@@ -551,14 +569,18 @@ class EdgeSender:
         if index >= 0:
             lane = self.lanes.get(index)
             return None if lane is None or index in self._recalls or not lane.may_send else lane
-        if not (tracked.tried or (len(self.lanes) > 1 and self._outliers.set_aside)):
-            return self.balancer.choose(self.lanes.values())
+        lanes = self.lanes
+        if self._split is not None:
+            is_new = not (self.ordered or tracked.tried) and tracked.frame.attempt == 1
+            if is_new and (lane := self._split.choose(lanes)) is not None:
+                return lane
+            lanes = self._stable_lanes
+        if not (tracked.tried or (len(lanes) > 1 and self._outliers.set_aside)):
+            return self.balancer.choose(lanes.values())
         # A record on trial waits for a lane that is being opened, rather than using up its
         # attempts.
         waits = self.ordered
-        ready = {
-            n: one for n, one in self.lanes.items() if one.ready or (waits and not one.expired)
-        }
+        ready = {n: one for n, one in lanes.items() if one.ready or (waits and not one.expired)}
         usable = {n: lane for n, lane in ready.items() if self._outliers.may_have(n, ready)}
         chosen = [number for number in usable if number not in tracked.tried] or usable
         return self.balancer.choose(
@@ -628,7 +650,10 @@ class EdgeSender:
         frame = lane.keep(merge_tracked(tracked_frames), now_ms).frame
         self._context.send_frame(link, frame)
         if len(self.lanes) > 1 and not self.ordered:
-            self.balancer.sent(lane, frame)
+            if self._split is not None and frame.attempt == 1:
+                self._split.sent(lane.target.index, frame.rows, self._context.chance)
+            if lane.target.index in self._stable_lanes:
+                self.balancer.sent(lane, frame)
 
     def _forget(self, tracked: TrackedFrame) -> None:
         self._context.budget.bytes -= len(tracked.frame.body)

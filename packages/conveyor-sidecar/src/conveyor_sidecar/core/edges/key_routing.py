@@ -19,6 +19,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping
 
 from conveyor_sdk.carrier.frame import Frame
+from conveyor_sidecar.core.edges.canary_split import CanarySplit
 from conveyor_sidecar.core.edges.key_owners import key_owner
 from conveyor_sidecar.core.edges.order import KEY_GROUPS, by_instance
 from conveyor_sidecar.core.edges.outliers import Outliers
@@ -61,12 +62,15 @@ class KeyRouting:
         is_active: Whether a trial is in flight or an instance is ejected, so that routes may change
             at any time.
         weights: The weights for `key_owner`, which take effect in `refresh`.
+        split: Likewise, the keys that go to canaries. All other routes use only stable instances.
     """
 
     def __init__(self, outliers: Outliers, on_ejected: Callable[[int, str], None]) -> None:
         self.is_active = False
         self.weights: Mapping[int, int] | None = None
         self._weights = self.weights
+        self.split: CanarySplit | None = None
+        self._split = self.split
         self._home = self._fallback = key_owner((), None)
         self._outliers = outliers
         self._on_ejected = on_ejected
@@ -83,7 +87,7 @@ class KeyRouting:
 
     def places(self, frame: Frame) -> dict[int, list[int]]:
         """Return the indexes of a frame's records, by the instance that gets them."""
-        if not (self._trials or self._ejected) and self._weights is None:
+        if not (self._trials or self._ejected or self._split) and self._weights is None:
             return by_instance(frame, self._indexes)
         places: defaultdict[int, list[int]] = defaultdict(list)
         for place, turn in enumerate(frame.key_hashes or ()):
@@ -92,13 +96,16 @@ class KeyRouting:
 
     def only_instance(self, frame: Frame) -> int | None:
         """Return the instance that gets a whole frame, if its keys do not matter."""
-        if not frame.key_hashes_column or (len(self._indexes) == 1 and not self._trials):
+        if not frame.key_hashes_column or (
+            len(self._indexes) == 1 and not (self._trials or self._split)
+        ):
             return self._healthy[0]
         return None
 
     def refresh(self, instances: Collection[int], now_ms: int) -> bool:
         """Apply finished trials, ejections and recoveries; return whether routes have changed."""
-        changed = bool(self._finished)
+        changed = bool(self._finished) or self.split != self._split
+        self._split = self.split
         for trial in self._finished:
             del self._trials[trial.turn]
             if not trial.dead_letters:
@@ -160,7 +167,7 @@ class KeyRouting:
             return False
         for tracked in waiting:
             for turn in tracked.frame.key_hashes or ():
-                if self._home(turn) == instance and turn not in self._trials:
+                if self._home(turn) == instance and self._route(turn) in self._indexes:
                     self._probes[instance] = turn
                     return True
         return False
@@ -168,6 +175,8 @@ class KeyRouting:
     def _route(self, turn: int) -> int:
         if turn in self._trials:
             return PARKED
+        if self._split is not None and (canary := self._split.owner(turn)) is not None:
+            return canary
         home = self._home(turn)
         if home not in self._ejected or self._probes.get(home) == turn:
             return home

@@ -113,7 +113,9 @@ class OutEdges:
             sender.edge = edge
             sender.go_on_in(pipeline.version)
             sender.balancer.update(pipeline, edge, self._owner.key)
-            sender.update(pipeline.instances_of(edge.consumer))
+            sender.update(
+                pipeline.instances_of(edge.consumer), pipeline.stages[edge.consumer].canary_share
+            )
             sender.slow_start = updated_slow_start(
                 self._context, sender.slow_start, sender.balancer, pipeline, edge
             )
