@@ -41,6 +41,14 @@ async def test_frames_find_the_futures_of_their_entries() -> None:
     assert waiters.futures_for(frame(10, 2, 3)) == two
 
 
+async def test_a_truncated_batch_does_not_hide_those_of_a_later_term() -> None:
+    """A node leads again, and proposes at an index that it had used before."""
+    waiters, later = Waiters(), futures(1)
+    waiters.add(1, proposed(5, 20, 3), futures(16))
+    waiters.add(2, proposed(7, 7, 5), later)
+    assert waiters.futures_for(frame(7, 1, 5)) == later
+
+
 async def test_another_terms_entry_at_the_index_is_nobodys() -> None:
     """A proposer whose entry was replaced does not get the replacement's result."""
     waiters = Waiters()

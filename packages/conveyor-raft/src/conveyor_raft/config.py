@@ -190,6 +190,8 @@ class RaftConfig(BaseModel):
     """An `IsolatedRaftNode` transfers leadership if its application is blocked this long."""
     watchers_max: int = Field(default=1_000, ge=1)
 
+    forward_proposals: bool = False
+    """Pass commands to the leader instead of rejecting them with `NotLeader`."""
     propose_timeout_ms: int = Field(default=5_000, ge=1)
     """The default timeout of `propose` and `read`."""
 

@@ -252,7 +252,7 @@ class RaftNode(Generic[C, R, S]):
     async def propose(self, command: C, *, timeout: float | None = None) -> R:
         """Replicate a command and return the result of `StateMachine.apply`.
 
-        Only the leader accepts proposals.
+        Only the leader accepts proposals, unless `RaftConfig.forward_proposals` is on.
 
         Args:
             command: The command to apply.
@@ -322,7 +322,8 @@ class RaftNode(Generic[C, R, S]):
     ) -> AbstractAsyncContextManager[ClientSession[C, R]]:
         """Open a client session, in which a retried command is applied at most once.
 
-        Only the leader accepts sessions. The session closes at the end of the `async with` block.
+        A follower needs `RaftConfig.forward_proposals`. The session closes at the end of the
+        `async with` block.
 
         ```python
         async with node.session() as session:

@@ -53,6 +53,8 @@ BODIES: list[m.Body] = [
     m.ReadRequest(2**60),
     m.ReadRequest(2**60, suspect=True),
     m.ReadReply(2**60, LogIndex(8)),
+    m.Forward(2**64 - 1, 3, (b"one", b"")),
+    m.ForwardReply(2**64 - 1, 3, LogIndex(8), 1024),
 ]
 
 

@@ -169,6 +169,26 @@ class ReadReply(NamedTuple):
     index: LogIndex  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
 
 
+class Forward(NamedTuple):
+    """Commands that a follower asks the leader of the envelope's term to append.
+
+    `stream` identifies one run of the follower, and `number` a batch within it.
+    """
+
+    stream: int
+    number: int
+    payloads: tuple[bytes, ...]
+
+
+class ForwardReply(NamedTuple):
+    """The index at which the leader appended a forwarded batch, or 0 if it never will."""
+
+    stream: int
+    number: int
+    first_index: LogIndex
+    max_payload_bytes: int
+
+
 Body = (
     RequestVote
     | VoteReply
@@ -185,6 +205,8 @@ Body = (
     | TimeoutNow
     | ReadRequest
     | ReadReply
+    | Forward
+    | ForwardReply
 )
 
 

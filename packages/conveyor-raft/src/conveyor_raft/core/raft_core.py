@@ -18,6 +18,7 @@ Invariants, in addition to those of the roles:
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
@@ -37,6 +38,8 @@ from conveyor_raft.core.messages import (
     AppendConflict,
     AppendEntries,
     FollowerAnswer,
+    Forward,
+    ForwardReply,
     Heartbeat,
     HeartbeatReply,
     InstallSnapshot,
@@ -77,6 +80,8 @@ from conveyor_raft.core.types import (
 )
 from conveyor_raft.errors import InvariantViolation
 
+_FORWARDING_INBOX_MAX = 256
+
 
 class RaftCore:
     """The Raft algorithm for one node, without I/O. Most users want `RaftNode` instead.
@@ -115,6 +120,8 @@ class RaftCore:
         self._soft = SoftState(RaftRole.FOLLOWER, None, replica.term)
         self._standing = standing.standing_of(replica)
         self._stands_by: tuple[tuple[LogIndex, Membership], LogId | None] | None = None
+        self.forwarding_inbox: deque[Message] = deque(maxlen=_FORWARDING_INBOX_MAX)
+        """The valid `Forward` and `ForwardReply` messages, which the driver removes and handles."""
         # Except for pre-votes, handlers see only messages of the current term.
         self._handlers: dict[type, Callable[[Message, Any], None]] = {
             RequestVote: self._on_request_vote,
@@ -131,6 +138,8 @@ class RaftCore:
             TimeoutNow: self._on_timeout_now,
             ReadRequest: self._on_read_request,
             ReadReply: self._on_read_reply,
+            Forward: self._on_forwarding,
+            ForwardReply: self._on_forwarding,
         }
 
     # ------------------------------------------------------------------ inputs
@@ -206,6 +215,15 @@ class RaftCore:
         are refused with the target as a hint.
         """
         return self._requests.hand_over(self._role, to, token=token)
+
+    def send_forwarding(self, to: NodeId, body: Forward | ForwardReply) -> None:
+        """Send a message of proposal forwarding in the current term."""
+        self._replica.send(to, body)
+
+    def announce_commit(self) -> None:
+        """If this node leads, send the commit index now instead of with the next heartbeat."""
+        if isinstance(self._role, Leader):
+            self._role.say_commit(self._replica)
 
     def on_written(self, write_id: int) -> None:
         """Report that all writes up to and including this one are durable."""
@@ -638,6 +656,9 @@ class RaftCore:
             and not replica.is_busy
         ):
             self._role = Candidate(replica, forced=True)
+
+    def _on_forwarding(self, message: Message, body: Forward | ForwardReply) -> None:
+        self.forwarding_inbox.append(message)
 
     def _on_read_request(self, message: Message, request: ReadRequest) -> None:
         self._requests.on_read_request(self._role, message, request)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar
 
 from conveyor_raft.core.frames import Frame
@@ -32,6 +32,8 @@ class Waiters:
     def __init__(self) -> None:
         self._by_token: dict[int, _Batch] = {}
         self._in_order: deque[_Batch] = deque()
+        self.forwarded: Mapping[int, Sequence[ResultFuture]] = {}
+        """The futures of forwarded commands being applied, by their frame's first index."""
 
     def __len__(self) -> int:
         return sum(len(batch.futures) for batch in self._by_token.values())
@@ -43,8 +45,13 @@ class Waiters:
 
     def futures_for(self, frame: Frame) -> Sequence[ResultFuture] | None:
         """Return the futures for a frame's entries, or None if they were not proposed here."""
+        if frame.first_index in self.forwarded:
+            return self.forwarded[frame.first_index]
         in_order = self._in_order
-        while in_order and in_order[0].proposed.last_index < frame.first_index:
+        while in_order and (
+            in_order[0].proposed.last_index < frame.first_index
+            or in_order[0].proposed.term < frame.term  # A later leader truncated it.
+        ):
             in_order.popleft()
         if not in_order:
             return None
@@ -66,6 +73,8 @@ class Waiters:
         for batch in self._by_token.values():
             proposed = batch.proposed
             fail(batch.futures, UnknownOutcome(reason, proposed.first_index, proposed.term))
+        for futures in self.forwarded.values():
+            fail(futures, UnknownOutcome(reason))
         self._by_token.clear()
         self._in_order.clear()
 

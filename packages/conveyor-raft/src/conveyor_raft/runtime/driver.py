@@ -40,6 +40,7 @@ from conveyor_raft.core.quorum import is_quorum
 from conveyor_raft.core.raft_core import RaftCore
 from conveyor_raft.core.types import (
     Identity,
+    LogIndex,
     Member,
     NodeId,
     Outcome,
@@ -48,6 +49,8 @@ from conveyor_raft.core.types import (
 )
 from conveyor_raft.errors import ShuttingDown
 from conveyor_raft.events import EventLog, RaftEvent
+from conveyor_raft.forwarding.forwarder import Forwarder
+from conveyor_raft.forwarding.receiver import FORWARDED
 from conveyor_raft.machines.sessions import SessionLayer
 from conveyor_raft.observability.metrics import HeartbeatGaps
 from conveyor_raft.observability.observer import Observer
@@ -89,6 +92,7 @@ class Driver(Generic[C, R, S]):
     """Whether a turn is scheduled. True until `run` has taken the first one."""
     _turning = False
     """Whether a turn is in progress."""
+    _contacts: tuple[Member, ...] = ()
     _group: asyncio.TaskGroup | None = None
 
     def __init__(
@@ -116,10 +120,10 @@ class Driver(Generic[C, R, S]):
         self._transport = transport
         self._watchers = watchers
         self._meet = meet
-        self._contacts: tuple[Member, ...] = ()
         self._refusals = Rejections(self.core, identity.node_id)
         self._changes = MemberChanges(self.core, self._refusals.not_leader)
         self._waiters = Waiters()
+        self._forwarder = Forwarder(config, self.core, transport, self.connected, self.counters)
         self.observer = Observer(identity, events or EventLog(identity.node_id))
         self.applier = applier_type(
             state_machine, self._waiters, self.observer.marks, self._applied
@@ -247,7 +251,7 @@ class Driver(Generic[C, R, S]):
 
     def _check_office(self) -> None:
         """Raise an exception if this node cannot accept commands."""
-        if self.core.role is not RaftRole.LEADER:
+        if self.core.role is not RaftRole.LEADER and not self._config.forward_proposals:
             raise self._refusals.not_leader()
         self.check_room()
         if self.disk.obstacle:
@@ -270,7 +274,7 @@ class Driver(Generic[C, R, S]):
         """Apply new settings, or raise `ValueError` if they cannot change now."""
         self.core.reconfigure(config.core_options())
         self.watchdog.reconfigure(config)
-        self._config = config
+        self._config = self._forwarder.sender.config = config
         self._rouse()
 
     def introduce(self, members: Sequence[Member]) -> None:
@@ -309,6 +313,7 @@ class Driver(Generic[C, R, S]):
         """Fail all pending requests because the node is stopping."""
         self.observer.measures.hide(self)
         self._proposals.fail(ShuttingDown(reason))
+        self._forwarder.sender.abandon(reason)
         self._waiters.fail_all(reason)
         self._changes.abandon(reason)
         self.pending_requests.fail_all(ShuttingDown(reason))
@@ -334,7 +339,7 @@ class Driver(Generic[C, R, S]):
             except Exception as error:
                 self._end_with(error)
                 return
-            if not rests:
+            if not rests or self._forwarder.receiver.awaited:
                 self._turn_now()
 
     def _rouse(self) -> None:
@@ -365,6 +370,9 @@ class Driver(Generic[C, R, S]):
             self._turning = False
         if not self._roused:
             deadline = self.core.next_deadline
+            if self._forwarder.sender:  # Its retransmissions and timeouts are polled.
+                poll = self._now_ms() + self._config.heartbeat_interval_ms
+                deadline = poll if deadline is None else min(deadline, poll)
             # Add 0.1 ms, so that the rounded clock has reached the deadline.
             self._alarm.set(None if deadline is None else (deadline + 0.1) / 1000)
 
@@ -375,16 +383,33 @@ class Driver(Generic[C, R, S]):
 
     def _turn(self) -> None:
         """Feed all queued inputs to the core and perform its output."""
-        core, inbox = self.core, self._inbox
+        core, inbox, forwarder = self.core, self._inbox, self._forwarder
         core.tick(self._now_ms(), strained=self.watchdog.strained)
         for _ in range(len(inbox)):
             inbox.popleft()()
-        if self._proposals:
+        if core.forwarding_inbox:
+            forwarder.receive(writable=not self.disk.obstacle)
+        if forwarder.receiver.awaited:
+            forwarder.receiver.announce_commits()
+        if self._config.forward_proposals and forwarder.diverts():
+            self._forward()
+        elif self._proposals:
             for proposals in self._proposals.take(self._config.max_batch_bytes):
                 self._submit(proposals)
         out = core.take(write=not self._lane.busy)
         self._leads = core.role is RaftRole.LEADER
         self._perform(out)
+
+    def _forward(self) -> None:
+        """Pass the queued commands to the leader, which by now may be this node."""
+        forwarder, now_ms = self._forwarder, self._now_ms()
+        if self._proposals:
+            for proposals in self._proposals.take(self._config.max_batch_bytes):
+                if not forwarder.sender.add(proposals, now_ms):
+                    fail(proposals.futures, self._refusals.busy())
+        if forwarder.sender:
+            for proposals in forwarder.send(now_ms):
+                self._submit(proposals)
 
     def _submit(self, proposals: Proposals) -> None:
         """Submit one frame of commands to the core."""
@@ -411,11 +436,10 @@ class Driver(Generic[C, R, S]):
             else:
                 self._after_write.append((write_id, message))
         if out.install is not None:
+            self._forwarder.sender.lose_sent("a snapshot replaced the entries")
             self.applier.add(out.install)
         if out.apply is not None:
-            self.observer.committed(self.core.commit_index)
-            first, last = out.apply
-            self.applier.add((first, last, self.core.frames(first, last)))
+            self._apply(*out.apply)
         for send in out.send_snapshot:
             self.snapshots.send(send)
         if out.finished:
@@ -440,10 +464,18 @@ class Driver(Generic[C, R, S]):
 
     # ------------------------------------------------------------------ effects
 
+    def _apply(self, first: LogIndex, last: LogIndex) -> None:
+        """Pass committed entries to the applier."""
+        self.observer.committed(self.core.commit_index)
+        frames = self.core.frames(first, last)
+        if self._config.forward_proposals:
+            self._waiters.forwarded = self._forwarder.sender.on_committed(frames)
+        self.applier.add((first, last, frames))
+
     def _finish(self, finished: Sequence[tuple[int, Outcome]]) -> None:
         """Complete the futures of finished commands and membership changes."""
         for token, outcome in finished:
-            if not self._changes.finish(token, outcome):
+            if token != FORWARDED and not self._changes.finish(token, outcome):
                 self._waiters.finish(token, outcome)
 
     def _reconnect(self) -> None:

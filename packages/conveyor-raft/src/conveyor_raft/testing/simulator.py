@@ -24,7 +24,7 @@ from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, as_
 from functools import partial
 from typing import get_args
 
-from conveyor_raft.core.messages import Body
+from conveyor_raft.core.messages import Body, Forward, ForwardReply
 from conveyor_raft.core.types import RaftRole
 from conveyor_raft.testing.omissions import Without
 from conveyor_raft.testing.running import Result, replay_command, run_seed, run_world
@@ -33,6 +33,8 @@ from conveyor_raft.testing.swarm import Knobs
 from conveyor_raft.testing.workload import Workload, load_workload
 from conveyor_raft.testing.world import World
 
+_MESSAGES = [kind for kind in get_args(Body) if kind not in {Forward, ForwardReply}]
+"""The messages that cores send. Forwarding is simulated separately, with whole nodes."""
 _RARE_PERCENT = 10
 _FAULTS = (
     "crashes",
@@ -166,7 +168,7 @@ class Report:
         for role in RaftRole:
             counts = ", ".join(
                 f"{kind.__name__} {self._heard[f'{role.value} {kind.__name__}']:,}"
-                for kind in get_args(Body)
+                for kind in _MESSAGES
             )
             print(f"  a {role.value} was told: {counts}")
         if never := self.unheard():
@@ -184,7 +186,7 @@ class Report:
 
         All combinations are possible, because roles change and messages can be late.
         """
-        cells = [f"{role.value} {kind.__name__}" for role in RaftRole for kind in get_args(Body)]
+        cells = [f"{role.value} {kind.__name__}" for role in RaftRole for kind in _MESSAGES]
         return [cell for cell in cells if not self._heard[cell]]
 
 

@@ -66,6 +66,10 @@ class RaftTransport(Protocol):
 
     Sending never blocks and may lose, duplicate or reorder messages. To test an implementation, use
     `TRANSPORT_CHECKS` from `conveyor_raft.testing.conformance`.
+
+    With `RaftConfig.forward_proposals`, a node sends `Forward` messages to a leader that
+    `Receiver.peer_changed` has reported as up. If some peers cannot decode them, define
+    `lacks_forwarding(peer) -> bool`.
     """
 
     async def start(self, receiver: Receiver) -> str:

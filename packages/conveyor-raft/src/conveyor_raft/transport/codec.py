@@ -90,6 +90,10 @@ def encode_message(message: m.Message, traces: Sequence[EntryTrace] = ()) -> pb.
             wire.read_request.batch, wire.read_request.suspect = body
         case m.ReadReply():
             wire.read_reply.batch, wire.read_reply.index = body
+        case m.Forward():
+            wire.forward.CopyFrom(pb.Forward(**body._asdict()))
+        case m.ForwardReply():
+            wire.forward_reply.CopyFrom(pb.ForwardReply(**body._asdict()))
         case m.NotMember():
             wire.not_member.last.index, wire.not_member.last.term = body.last
         case m.TermNotice():
@@ -165,6 +169,12 @@ def _decode_body(wire: pb.Message) -> m.Body:
             return m.ReadRequest(wire.read_request.batch, wire.read_request.suspect)
         case "read_reply":
             return m.ReadReply(wire.read_reply.batch, LogIndex(wire.read_reply.index))
+        case "forward":
+            return m.Forward(wire.forward.stream, wire.forward.number, tuple(wire.forward.payloads))
+        case "forward_reply":
+            reply = wire.forward_reply
+            first = LogIndex(reply.first_index)
+            return m.ForwardReply(reply.stream, reply.number, first, reply.max_payload_bytes)
         case "not_member":
             return m.NotMember(_log_id(wire.not_member.last))
         case "term_notice":

@@ -202,6 +202,10 @@ class GrpcTransport:
         else:
             peer.send(message, traces)
 
+    def lacks_forwarding(self, peer: NodeId) -> bool:
+        """Return whether a peer runs a release that does not accept forwarded commands."""
+        return peer in self._peers and self._peers[peer].lacks_forwarding
+
     async def send_snapshot(self, message: Message, snapshot: OpenSnapshot) -> None:
         """Stream a snapshot to its recipient, resuming an interrupted transfer."""
         peer = self._peers.get(message.to)

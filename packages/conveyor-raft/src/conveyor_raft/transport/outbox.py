@@ -10,7 +10,7 @@ import asyncio
 from collections import deque
 from collections.abc import Sequence
 
-from conveyor_raft.core.messages import AppendEntries, Heartbeat, Message
+from conveyor_raft.core.messages import AppendEntries, Forward, Heartbeat, Message
 from conveyor_raft.transport.base import EntryTrace
 
 _MESSAGE_OVERHEAD_BYTES = 64
@@ -82,4 +82,6 @@ def _size(message: Message) -> int:
     body = message.body
     if isinstance(body, AppendEntries):
         return _MESSAGE_OVERHEAD_BYTES + sum([frame.size for frame in body.frames])
+    if isinstance(body, Forward):
+        return _MESSAGE_OVERHEAD_BYTES + sum(map(len, body.payloads))
     return _MESSAGE_OVERHEAD_BYTES

@@ -92,6 +92,8 @@ class Peer:
         self.outbox = outbox
         self.messages_sent = 0
         self.packets_sent = 0
+        self.lacks_forwarding = False
+        """Whether the member was last seen running a release that cannot decode `Forward`."""
         self._receiver = receiver
         self._dial = dial
         self._greeting = greet
@@ -280,6 +282,7 @@ class Peer:
             raise self._refused(
                 place, f"node {welcome.node_id} responds there with another data directory"
             )
+        self.lacks_forwarding = not welcome.forwarding
         return stream, welcome.tcp
 
     def _refused(self, place: Member, reason: str) -> _RefusedError:

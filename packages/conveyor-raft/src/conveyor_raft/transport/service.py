@@ -106,6 +106,7 @@ class RaftTransportService(raft_pb2_grpc.RaftServicer):
                     node_id=identity.node_id,
                     incarnation=identity.incarnation,
                     tcp=self._tcp.offer(admission),
+                    forwarding=True,
                 )
                 await self._take(packets, greeting, admission, certificate, context)
             except (asyncio.CancelledError, GeneratorExit):

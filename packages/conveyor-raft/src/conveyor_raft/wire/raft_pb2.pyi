@@ -152,8 +152,11 @@ class Welcome(_message.Message):
     NODE_ID_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     TCP_FIELD_NUMBER: _builtins.int
+    FORWARDING_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     incarnation: _builtins.bytes
+    forwarding: _builtins.bool
+    """The server understands Forward. An older server would close the stream on receiving one."""
     @_builtins.property
     def tcp(self) -> Global___TcpOffer:
         """A faster transport for all further messages. A client that does not support it or cannot reach
@@ -166,10 +169,11 @@ class Welcome(_message.Message):
         node_id: _builtins.int = ...,
         incarnation: _builtins.bytes = ...,
         tcp: Global___TcpOffer | None = ...,
+        forwarding: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["tcp", b"tcp"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["incarnation", b"incarnation", "node_id", b"node_id", "tcp", b"tcp"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["forwarding", b"forwarding", "incarnation", b"incarnation", "node_id", b"node_id", "tcp", b"tcp"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -297,6 +301,8 @@ class Message(_message.Message):
     READ_REQUEST_FIELD_NUMBER: _builtins.int
     READ_REPLY_FIELD_NUMBER: _builtins.int
     NOT_MEMBER_FIELD_NUMBER: _builtins.int
+    FORWARD_FIELD_NUMBER: _builtins.int
+    FORWARD_REPLY_FIELD_NUMBER: _builtins.int
     term: _builtins.int
     @_builtins.property
     def request_vote(self) -> Global___RequestVote: ...
@@ -328,6 +334,10 @@ class Message(_message.Message):
     def read_reply(self) -> Global___ReadReply: ...
     @_builtins.property
     def not_member(self) -> Global___NotMember: ...
+    @_builtins.property
+    def forward(self) -> Global___Forward: ...
+    @_builtins.property
+    def forward_reply(self) -> Global___ForwardReply: ...
     def __init__(
         self,
         *,
@@ -347,12 +357,14 @@ class Message(_message.Message):
         read_request: Global___ReadRequest | None = ...,
         read_reply: Global___ReadReply | None = ...,
         not_member: Global___NotMember | None = ...,
+        forward: Global___Forward | None = ...,
+        forward_reply: Global___ForwardReply | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["append_ack", b"append_ack", "append_conflict", b"append_conflict", "append_entries", b"append_entries", "body", b"body", "heartbeat", b"heartbeat", "heartbeat_reply", b"heartbeat_reply", "install_snapshot", b"install_snapshot", "not_member", b"not_member", "pre_vote", b"pre_vote", "pre_vote_reply", b"pre_vote_reply", "read_reply", b"read_reply", "read_request", b"read_request", "request_vote", b"request_vote", "term_notice", b"term_notice", "timeout_now", b"timeout_now", "vote_reply", b"vote_reply"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["append_ack", b"append_ack", "append_conflict", b"append_conflict", "append_entries", b"append_entries", "body", b"body", "forward", b"forward", "forward_reply", b"forward_reply", "heartbeat", b"heartbeat", "heartbeat_reply", b"heartbeat_reply", "install_snapshot", b"install_snapshot", "not_member", b"not_member", "pre_vote", b"pre_vote", "pre_vote_reply", b"pre_vote_reply", "read_reply", b"read_reply", "read_request", b"read_request", "request_vote", b"request_vote", "term_notice", b"term_notice", "timeout_now", b"timeout_now", "vote_reply", b"vote_reply"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["append_ack", b"append_ack", "append_conflict", b"append_conflict", "append_entries", b"append_entries", "body", b"body", "heartbeat", b"heartbeat", "heartbeat_reply", b"heartbeat_reply", "install_snapshot", b"install_snapshot", "not_member", b"not_member", "pre_vote", b"pre_vote", "pre_vote_reply", b"pre_vote_reply", "read_reply", b"read_reply", "read_request", b"read_request", "request_vote", b"request_vote", "term", b"term", "term_notice", b"term_notice", "timeout_now", b"timeout_now", "vote_reply", b"vote_reply"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["append_ack", b"append_ack", "append_conflict", b"append_conflict", "append_entries", b"append_entries", "body", b"body", "forward", b"forward", "forward_reply", b"forward_reply", "heartbeat", b"heartbeat", "heartbeat_reply", b"heartbeat_reply", "install_snapshot", b"install_snapshot", "not_member", b"not_member", "pre_vote", b"pre_vote", "pre_vote_reply", b"pre_vote_reply", "read_reply", b"read_reply", "read_request", b"read_request", "request_vote", b"request_vote", "term", b"term", "term_notice", b"term_notice", "timeout_now", b"timeout_now", "vote_reply", b"vote_reply"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_body: _TypeAlias = _typing.Literal["request_vote", "vote_reply", "append_entries", "append_ack", "append_conflict", "heartbeat", "heartbeat_reply", "install_snapshot", "term_notice", "pre_vote", "pre_vote_reply", "timeout_now", "read_request", "read_reply", "not_member"]  # noqa: Y015
+    _WhichOneofReturnType_body: _TypeAlias = _typing.Literal["request_vote", "vote_reply", "append_entries", "append_ack", "append_conflict", "heartbeat", "heartbeat_reply", "install_snapshot", "term_notice", "pre_vote", "pre_vote_reply", "timeout_now", "read_request", "read_reply", "not_member", "forward", "forward_reply"]  # noqa: Y015
     _WhichOneofArgType_body: _TypeAlias = _typing.Literal["body", b"body"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_body) -> _WhichOneofReturnType_body | None: ...
 
@@ -713,6 +725,66 @@ class ReadReply(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ReadReply: _TypeAlias = ReadReply  # noqa: Y015
+
+@_typing.final
+class Forward(_message.Message):
+    """Commands that a follower asks the leader of the message's term to append."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STREAM_FIELD_NUMBER: _builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
+    PAYLOADS_FIELD_NUMBER: _builtins.int
+    stream: _builtins.int
+    """A random value that changes with each start of the sender."""
+    number: _builtins.int
+    """Increases with each batch of the stream. A retransmission has the same number."""
+    @_builtins.property
+    def payloads(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+    def __init__(
+        self,
+        *,
+        stream: _builtins.int = ...,
+        number: _builtins.int = ...,
+        payloads: _abc.Iterable[_builtins.bytes] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["number", b"number", "payloads", b"payloads", "stream", b"stream"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Forward: _TypeAlias = Forward  # noqa: Y015
+
+@_typing.final
+class ForwardReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STREAM_FIELD_NUMBER: _builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
+    FIRST_INDEX_FIELD_NUMBER: _builtins.int
+    MAX_PAYLOAD_BYTES_FIELD_NUMBER: _builtins.int
+    stream: _builtins.int
+    number: _builtins.int
+    first_index: _builtins.int
+    """The index of the first command, or 0 if the leader will never append this batch."""
+    max_payload_bytes: _builtins.int
+    """The size of the largest command that the leader accepts."""
+    def __init__(
+        self,
+        *,
+        stream: _builtins.int = ...,
+        number: _builtins.int = ...,
+        first_index: _builtins.int = ...,
+        max_payload_bytes: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_index", b"first_index", "max_payload_bytes", b"max_payload_bytes", "number", b"number", "stream", b"stream"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ForwardReply: _TypeAlias = ForwardReply  # noqa: Y015
 
 @_typing.final
 class SnapshotChunk(_message.Message):

@@ -1,0 +1,1 @@
+"""Proposal forwarding: followers pass commands to the leader."""
