@@ -39,6 +39,8 @@ from .errors import (
     DecisionError,
     Fenced,
     LeaseError,
+    LockLost,
+    LockTimeout,
     NotTheLeader,
     ScanError,
     SnapshotError,
@@ -62,6 +64,10 @@ from .leadership.leader_lease import (
     lease_grants_leadership,
 )
 from .leadership.lease_manager import LeaderLeaseConfig, LeaderLeaseManager
+from .locks.contender import LockHolder
+from .locks.held_lock import HeldLock
+from .locks.named_locks import Election, Locks
+from .locks.sync_locks import SyncLocks
 from .members import UNASSIGNED, NodeId, NodeInfo, NodeState, assignable_node_ids
 from .peer_channels import PeerChannels
 from .scan.arrow_tables import ArrowTables
@@ -128,6 +134,7 @@ __all__ = [
     "DecisionError",
     "DirectoryStore",
     "DocumentCatalog",
+    "Election",
     "EpochAllocator",
     "Failed",
     "Fenced",
@@ -138,6 +145,7 @@ __all__ = [
     "GossipNode",
     "GossipSettings",
     "Held",
+    "HeldLock",
     "InMemoryKv",
     "LeaderLease",
     "LeaderLeaseConfig",
@@ -146,6 +154,10 @@ __all__ = [
     "LeaseError",
     "LeaseOutcome",
     "Locality",
+    "LockHolder",
+    "LockLost",
+    "LockTimeout",
+    "Locks",
     "MemoryStore",
     "MergedScan",
     "NodeId",
@@ -182,6 +194,7 @@ __all__ = [
     "StoreError",
     "StoreUnavailable",
     "StreamingQueryHandler",
+    "SyncLocks",
     "SystemClock",
     "TimedOut",
     "UnknownOutcome",

@@ -62,6 +62,16 @@ class Fenced(ClusterError):
         self.accepted = accepted
 
 
+class LockTimeout(ClusterError, TimeoutError):
+    """A lock was not acquired in time. The message names its holder or the store's error."""
+
+    retry_safe: ClassVar[bool] = True
+
+
+class LockLost(ClusterError):
+    """A lock expired or was taken over while it was in use. Another process may hold it."""
+
+
 class BarrierRefused(ClusterError):
     """A node rejected this barrier round. Abort the round; a new one may succeed."""
 
