@@ -16,6 +16,9 @@ of them was the cause (`service_process`). That record never reaches a service o
 (`quarantine`).
 
 A table with bad rows is redelivered without them once they are stored (`bad_rows`).
+
+A canary neither dead-letters nor quarantines what it fails. It returns those records for a stable
+instance. If it cannot, it retries them until it can, or until its trial has a verdict.
 """
 
 from __future__ import annotations
@@ -35,6 +38,7 @@ from conveyor_sidecar.core.events import CallFailureKind, Failure, FailureKind, 
 from conveyor_sidecar.core.lanes.ack_tracking import (
     TrackedFrame,
     cut_to_fit,
+    cut_tracked,
     set_apart,
     split_tracked,
 )
@@ -46,12 +50,18 @@ from conveyor_sidecar.core.protection.waiting_records import WaitingRecords
 from conveyor_sidecar.core.stage.bad_rows import has_skipped_rows, without_rows
 from conveyor_sidecar.core.stage.call_pace import CallPace, late_reason
 from conveyor_sidecar.core.stage.call_size import CallSize
+from conveyor_sidecar.core.stage.canary_meter import CanaryMeter
 from conveyor_sidecar.core.stage.dead_letters import DeadLetterOwner, PendingDeadLetters
 from conveyor_sidecar.core.stage.end_of_input import asks_on
 from conveyor_sidecar.core.stage.key_order_queue import KeyOrderQueue
 from conveyor_sidecar.core.stage.nacks import Nacks
 from conveyor_sidecar.core.stage.recent_failures import RecentFailures
-from conveyor_sidecar.core.stage.retry import COUNTED, backoff_ms, parts_after_failure
+from conveyor_sidecar.core.stage.retry import (
+    COUNTED,
+    backoff_ms,
+    fails_records,
+    parts_after_failure,
+)
 from conveyor_sidecar.core.stage.service_marks import ServiceMarks
 from conveyor_sidecar.core.stage.service_process import Process, verdict
 from conveyor_sidecar.core.table import Stage
@@ -72,6 +82,7 @@ class CallOwner(Caller, DeadLetterOwner, BreakerOwner, Protocol):
     nacks: Nacks
     alone: bool
     """Whether the stage has no other instance."""
+    is_canary: bool
 
     @property
     def watermark_us(self) -> int | None:
@@ -132,6 +143,7 @@ class Calls:
         self._stalled_ms: int | None = None
         self._linger: Timer | None = None
         self.throttle: Throttle | None = None
+        self.meter: CanaryMeter | None = None
         self.records = self.rows = 0
         waiting = WaitingRecords(self._turns, self._again, self._give_back)
         self.breaker = Breaker(context, owner, waiting)
@@ -333,6 +345,8 @@ class Calls:
         together: int = 0,
     ) -> None:
         """Update the pacing, ordering and suspicion state for a removed call; see `take`."""
+        if self.meter is not None:
+            self.meter.completed(call.tracked, self._context.now_ms - call.since_ms, failure)
         if failure in (None, CallFailureKind.DEADLINE):
             took_ms = self._context.now_ms - call.since_ms
             self._pace.took(call.tracked.frame.count - untouched, took_ms)
@@ -378,6 +392,15 @@ class Calls:
         self._context.counters(self._owner.key).calls_failed += 1
         if kind is CallFailureKind.DEADLINE:
             self._say_late(tracked, reason)
+        if self.meter is not None:
+            self.meter.call_failed(tracked, kind, reason)
+        if self._owner.is_canary and fails_records(kind, tracked.frame.count):
+            tracked.suspicion = None
+            if tracked.frame.key_hashes_column and tracked.frame.count > 1:
+                tracked, followers = cut_tracked(tracked, 1)
+                self._turns.park(followers)
+            self._to_stable(tracked, reason)
+            return
         if kind is CallFailureKind.TOO_LARGE:
             self._too_large(tracked, reason)
             return
@@ -431,6 +454,15 @@ class Calls:
 
     def failed_records(self, tracked: TrackedFrame, failures: Sequence[Failure]) -> None:
         """Handle the per-record failures of a response. The caller then releases `tracked`."""
+        if self.meter is not None:
+            self.meter.records_failed(tracked, failures)
+        if self._owner.is_canary and (
+            errors := [one for one in failures if one.kind is not FailureKind.BUSY]
+        ):
+            frame = tracked.frame.select(sorted([one.index for one in errors]))
+            self._count(frame, 1)
+            self._to_stable(tracked.fork(frame, tracked.attempt), errors[0].reason)
+            failures = [one for one in failures if one.kind is FailureKind.BUSY]
         if any(failure.kind in (FailureKind.REJECT, FailureKind.ROWS) for failure in failures):
             self._stalled_ms = None  # A rejection is a final result.
         attempts = self._owner.stage.retry.attempts
@@ -469,6 +501,8 @@ class Calls:
         must follow it. The service did not start the others.
         """
         self._context.counters(self._owner.key).retried += retried
+        if self.meter is not None:
+            self.meter.postponed(tracked, places)
         frame = tracked.frame.select(places)
         self._count(frame, 1)
         self._turns.park(tracked.fork(frame, tracked.attempt, tracked.refusals))
@@ -684,6 +718,13 @@ class Calls:
         wait = backoff_ms(self._owner.stage.retry, tries, wish, self._context.chance)
         self._delay(again, wait, "" if busy else failures[0].reason)
 
+    def _to_stable(self, tracked: TrackedFrame, reason: str) -> None:
+        """Return records that a canary has failed, as their second attempt."""
+        self._context.counters(self._owner.key).retried += tracked.frame.rows
+        wait_ms = 0 if tracked.attempt == 1 else self._owner.stage.retry.backoff_ms
+        tracked.attempt, tracked.refusals = max(2, tracked.attempt), 0
+        self._delay(tracked, wait_ms, reason or "the canary failed")
+
     def _delay(self, tracked: TrackedFrame, wait_ms: int, failed: str = "") -> None:
         """Retry records after a delay; on another instance, if `failed` gives a reason."""
         now = self._turns.again(tracked)
@@ -695,7 +736,8 @@ class Calls:
             # The last attempt stays here, because a resend could merge unordered records with
             # others that fail.
             moves = now.frame.key_hashes_column or now.attempt < self._owner.stage.retry.attempts
-            if not (failed and moves and not self._owner.alone and self._give_back(now, failed)):
+            moves = self._owner.is_canary or (moves and not self._owner.alone)
+            if not (failed and moves and self._give_back(now, failed)):
                 self._again.append(now)
             self._context.touch(self._owner)
 
@@ -715,6 +757,8 @@ class Calls:
         give_back = self._recall if tracked.frame.key_hashes_column else self._owner.nacks.give_back
         if is_returned := not self.breaker.is_releasing and give_back(tracked, reason):
             self._count(tracked.frame, -1)
+            if self._owner.is_canary:
+                self._stalled_ms = self.since_ms
         return is_returned
 
     def _recall(self, failed: TrackedFrame, reason: str) -> bool:
@@ -722,7 +766,8 @@ class Calls:
         retried = [*self._again, *self._delayed.values()]
         # A recall pauses the lane until all its other records end, which a busy record may never
         # do.
-        if not self.recent_failures.prevail or any(one.refusals for one in self._delayed.values()):
+        is_suspect = self._owner.is_canary or self.recent_failures.prevail
+        if not is_suspect or any(one.refusals for one in self._delayed.values()):
             return False
         turns = set(failed.frame.key_hashes or ())
         for other in [*retried, *(call.tracked for call in self._open.values())]:

@@ -32,6 +32,11 @@ COUNTED: dict[CallFailureKind, bool] = {
 """Whether a failed call counts as an attempt for its records."""
 
 
+def fails_records(kind: CallFailureKind, records: int) -> bool:
+    """Return whether a failed call uses up an attempt, or is too large and cannot be split."""
+    return COUNTED[kind] or (kind is CallFailureKind.TOO_LARGE and records == 1)
+
+
 def backoff_ms(policy: RetryPolicy, tries: int, wish_ms: int, chance: RandomSource) -> int:
     """Return the delay before the next delivery.
 

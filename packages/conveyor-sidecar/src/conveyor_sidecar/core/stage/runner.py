@@ -48,6 +48,7 @@ from conveyor_sidecar.core.protection.retry_budget import updated_budget
 from conveyor_sidecar.core.source.commits import Commits
 from conveyor_sidecar.core.stage.bad_rows import rows_problem
 from conveyor_sidecar.core.stage.calls import Calls
+from conveyor_sidecar.core.stage.canary_meter import CanaryMeter
 from conveyor_sidecar.core.stage.dead_letters import PendingDeadLetters
 from conveyor_sidecar.core.stage.dead_outputs import dead_outputs, live_outputs
 from conveyor_sidecar.core.stage.end_of_input import EndOfInput, asks_on, has_control_records
@@ -104,6 +105,7 @@ class Runner:
         self._seen = SeenRecords() if self.stage.kind is StageKind.SINK else None
         self.marks = ServiceMarks(context, self)
         self.alone = True
+        self.is_canary = False
 
     @property
     def empty(self) -> bool:
@@ -174,6 +176,10 @@ class Runner:
             found.problem = WAITS_FOR_TABLES
         if self.calls.throttle is not None:
             found.policies.extend(self.calls.throttle.reports())
+        if self.calls.meter is not None:
+            found.policies.append(
+                self.calls.meter.report(found.stalled_since_ms, self._context.now_ms)
+            )
         found.released = [str(self.key.number)] if self._released else []
         return found
 
@@ -181,12 +187,21 @@ class Runner:
         """Apply a newer table to the same assignment."""
         self.stage = pipeline.stages[instance.stage]
         self.service_id = instance.service_id
-        self.alone = len(pipeline.instances_of(instance.stage)) < 2
+        peers = len(pipeline.stable_instances_of(instance.stage))
+        self.alone = peers < 2
+        # A canary that the manifest no longer names is still distrusted while it drains.
+        is_ending = instance.leaving or instance.deserted
+        self.is_canary = instance.canary or (self.is_canary and is_ending)
+        role = self.stage.trial, self.is_canary
+        if not self.stage.trial or (self.is_canary and instance.leaving):
+            self.calls.meter = None
+        elif self.calls.meter is None or self.calls.meter.role != role:
+            self.calls.meter = CanaryMeter(self._counters, *role)
         # A released instance may be removed at any moment, even if all the others are now leaving
         # too.
         self.leaves = pipeline.gives_up(instance) or (instance.leaving and self._released)
         self.out_edges.update(pipeline)
-        self.calls.breaker.update(self.stage.breaker, len(pipeline.instances_of(instance.stage)))
+        self.calls.breaker.update(None if self.is_canary else self.stage.breaker, peers)
         self.calls.retry_budget = updated_budget(
             self._context, self.calls.retry_budget, self.stage.retry_budget
         )
@@ -295,7 +310,9 @@ class Runner:
             failures = self.calls.breaker.review(tracked, failures)
         if not problem and failures and tracked.frame.key_hashes_column:
             last_attempt = tracked.attempt >= self.stage.retry.attempts
-            again = untouched | overtakers(tracked.frame, failures, last_attempt)
+            # Every record that a canary fails is delivered again, like a busy one.
+            held = [replace(one, kind=FailureKind.BUSY) for one in failures if self.is_canary]
+            again = untouched | overtakers(tracked.frame, held or failures, last_attempt)
         if again:
             failures = tuple([failure for failure in failures if failure.index not in again])
         if not problem and self.stage.kind is StageKind.TRANSFORM:
