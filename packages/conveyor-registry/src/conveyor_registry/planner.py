@@ -35,11 +35,12 @@ import contextlib
 
 from conveyor_raft.router import InstanceAssignment, RouterCommand, RouterState
 from conveyor_registry.core.entries import entries
-from conveyor_registry.core.handover import HandOver, surplus_of
+from conveyor_registry.core.handover import HandOver
 from conveyor_registry.core.load import Load
 from conveyor_registry.core.matching import Matcher, parsed_pipeline
 from conveyor_registry.core.observations import Observations
 from conveyor_registry.core.pipeline_steps import PipelineSteps
+from conveyor_registry.core.stage_versions import departing
 from conveyor_registry.model import DocumentRefused
 
 
@@ -66,13 +67,13 @@ def plan(
 
 
 def instances_too_many(state: RouterState) -> list[InstanceAssignment]:
-    """Return the instances that exceed their stage's `parallelism` and must be removed."""
+    """Return the instances that exceed their stage's `parallelism` or run an unused version."""
     found: list[InstanceAssignment] = []
     for record in state.pipelines.values():
         if not record.enabled or record.deleting:
             continue
         rows = state.instances_of(record.pipeline_id)
         with contextlib.suppress(DocumentRefused):
-            surplus = surplus_of(parsed_pipeline(record.manifest), rows, state.sidecars)
+            surplus = departing(state, record, parsed_pipeline(record.manifest), rows)
             found += [row for row in rows if (row.stage, row.index) in surplus]
     return found

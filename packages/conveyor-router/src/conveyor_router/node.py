@@ -33,6 +33,7 @@ from conveyor_raft.router import RouterStateMachine
 from conveyor_router.assembly import add_identity_service, add_services, add_settings_service
 from conveyor_router.control_plane import ControlPlane, ControlPlaneOptions, RouterNode
 from conveyor_router.duties.autoscaling import Autoscaling
+from conveyor_router.duties.canaries.trials import CanaryTrials
 from conveyor_router.duties.checkpointer import Checkpointer
 from conveyor_router.duties.checkpoints.scheduler import CheckpointScheduler
 from conveyor_router.duties.document_saves import DocumentSaves
@@ -216,6 +217,7 @@ class RouterProcess:
             Planner(plane).run,
             Autoscaling(plane).run,
             CheckpointScheduler(plane, self._settings).run,
+            CanaryTrials(plane).run,
             lambda: committer.run(plane),
             lambda: reap(plane, interval_s),
         ]

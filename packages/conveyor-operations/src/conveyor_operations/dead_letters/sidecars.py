@@ -214,7 +214,9 @@ async def redrive_request(
     status = await client.pipeline_status(name, namespace=namespace)
     request = wire.RedriveRequest(**options)  # type: ignore[arg-type]
     for stage in status.stages:
-        request.instances.extend([one.instance for one in stage.instances])
+        request.instances.extend(
+            [one.instance for one in stage.instances if not one.instance.canary]
+        )
     request.stages.extend(stage.stage for stage in status.stages if stage.kind != "Source")
     # A completed pipeline gets instances only once the redrive has begun, and possibly on another
     # sidecar than the one with the dead letters. So list every sidecar that could run the stage.

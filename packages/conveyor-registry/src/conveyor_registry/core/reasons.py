@@ -36,6 +36,13 @@ def why_missing(
         return what + "; ".join(one.obstacle for one in candidates)
     if matcher.is_static(pipeline.namespace, stage):
         return what + f"no sidecar of namespace {pipeline.namespace!r} is registered"
+    if stage.version is not None:
+        others = matcher.candidates(pipeline.namespace, stage.model_copy(update={"version": None}))
+        if versions := sorted({repr(one.service.version) for one in others}):
+            return what + (
+                f"no instance of {stage.service!r} has version {stage.version!r} (registered:"
+                f" {', '.join(versions[:5])}); start one, or change the stage's `version`"
+            )
     reason = f"no {stage.kind.value} named {stage.service!r} is registered"
     if matcher.document(pipeline.namespace, stage.kind, stage.service) is not None:
         reason += " (its document is applied, but no registered service matches it)"

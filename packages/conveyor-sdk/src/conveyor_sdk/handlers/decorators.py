@@ -88,7 +88,7 @@ def transform(
         function: The handler, when the decorator is used without parentheses.
         name: The service name that manifests refer to. Defaults to the function's name with `_`
             replaced by `-`.
-        version: A version string, for display.
+        version: The version that stages select. Defaults to `CONVEYOR_SERVICE_VERSION`.
         labels: Labels for matching and display.
         timeout: The time limit for one call, in seconds. If None, the stage's setting applies.
         batch: The maximum number of records per call. If 0, the sidecar decides.
@@ -225,7 +225,7 @@ def sink(
         function: The handler, when the decorator is used without parentheses.
         name: The service name that manifests refer to. Defaults to the function's name with `_`
             replaced by `-`.
-        version: A version string, for display.
+        version: The version that stages select. Defaults to `CONVEYOR_SERVICE_VERSION`.
         labels: Labels for matching and display.
         timeout: The time limit for one call, in seconds. If None, the stage's setting applies.
         batch: The maximum number of records per call. If 0, the sidecar decides.

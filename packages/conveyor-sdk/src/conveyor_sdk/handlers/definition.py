@@ -11,6 +11,7 @@ import enum
 import functools
 import inspect
 import logging
+import os
 import re
 import typing
 from collections.abc import Callable, Collection, Mapping
@@ -55,7 +56,7 @@ class Options:
     Attributes:
         name: The service name that manifests refer to. Defaults to the function's name with `_`
             replaced by `-`.
-        version: A version string, for display.
+        version: The version that stages select. Defaults to `CONVEYOR_SERVICE_VERSION`.
         labels: Labels for matching and display.
         timeout: The time limit for one call, in seconds. If None, the stage's setting applies.
     """
@@ -86,7 +87,7 @@ class Service:
             raise DefinitionError(f"@{self.word} must decorate a function, not {function!r}")
         self.function = function
         self.name = options.name or written.__name__.strip("_").replace("_", "-").lower()
-        self.version = options.version
+        self.version = options.version or os.environ.get("CONVEYOR_SERVICE_VERSION", "")
         self.labels = dict(options.labels)
         self.timeout = options.timeout
         self.shape = shape_of(function)

@@ -252,7 +252,7 @@ class SourceDecorator:
             function: The handler, when the decorator is used without parentheses.
             name: The service name that manifests refer to. Defaults to the function's name with `_`
                 replaced by `-`.
-            version: A version string, for display.
+            version: The version that stages select. Defaults to `CONVEYOR_SERVICE_VERSION`.
             labels: Labels for matching and display.
             partitions: The partition names, or a plain or async function that lists them. If None,
                 the source has one partition.

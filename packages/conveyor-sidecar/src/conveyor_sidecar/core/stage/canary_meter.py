@@ -13,7 +13,7 @@ from conveyor_sdk.carrier.policy_report import PolicyReport
 from conveyor_sidecar.core.account.statistics import StageCounters
 from conveyor_sidecar.core.events import CallFailureKind, Failure, FailureKind
 from conveyor_sidecar.core.lanes.ack_tracking import TrackedFrame
-from conveyor_sidecar.core.stage.retry import COUNTED
+from conveyor_sidecar.core.stage.retry import fails_records
 
 
 class CanaryMeter:
@@ -32,8 +32,7 @@ class CanaryMeter:
         self, tracked: TrackedFrame, took_ms: int, failure: CallFailureKind | None
     ) -> None:
         """Count a call. The other methods then account for its records that did not succeed."""
-        too_large = failure is CallFailureKind.TOO_LARGE and tracked.frame.count == 1
-        if not (failure is None or COUNTED[failure] or too_large):
+        if not (failure is None or fails_records(failure, tracked.frame.count)):
             return
         tally, was_down, self._is_down = self._tally, self._is_down, failure is CallFailureKind.LOST
         tally.calls += 1
@@ -45,8 +44,7 @@ class CanaryMeter:
 
     def call_failed(self, tracked: TrackedFrame, kind: CallFailureKind, reason: str) -> None:
         """Count the records of a call without a usable response. A crash is counted separately."""
-        too_large = kind is CallFailureKind.TOO_LARGE and tracked.frame.count == 1
-        if (COUNTED[kind] or too_large) and self._counts(tracked):
+        if fails_records(kind, tracked.frame.count) and self._counts(tracked):
             self._failed(0 if kind is CallFailureKind.LOST else tracked.frame.rows, reason)
 
     def records_failed(self, tracked: TrackedFrame, failures: Sequence[Failure]) -> None:
@@ -74,9 +72,7 @@ class CanaryMeter:
         return PolicyReport("canary", "running", "a canary runs", peaks={name: stalled_ms / 1_000})
 
     def _counts(self, tracked: TrackedFrame) -> bool:
-        # After one failed batch of a single key, a canary gets only those records for a long time.
-        is_isolated = self._is_canary and tracked.frame.count == 1
-        return is_isolated or tracked.attempt == tracked.frame.attempt == 1
+        return tracked.attempt == tracked.frame.attempt == 1
 
     def _failed(self, records: int, reason: str) -> None:
         self._tally.failed += records

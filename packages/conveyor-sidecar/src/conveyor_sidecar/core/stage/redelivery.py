@@ -42,6 +42,9 @@ class Redeliveries:
         place = (event.pipeline, event.stage)
         keys = sorted(key for key in self._runners if (key.pipeline, key.stage) == place)
         refusal = "" if keys else "this sidecar does not run the stage"
+        # Without a lane, a canary could not return the records that it fails.
+        if not (keys := [key for key in keys if not self._runners[key].is_canary]):
+            refusal = refusal or "this sidecar runs only a canary of the stage"
         if self._context.draining:
             refusal = "this sidecar is draining"
         elif self._full():
