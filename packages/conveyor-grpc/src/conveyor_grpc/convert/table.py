@@ -11,6 +11,7 @@ from conveyor_raft.router import PipelineRecord, QuarantinedRecord
 from conveyor_registry import TableDocument, TableInstance, TablePartition
 from conveyor_registry.core.stage_databases import required_databases
 from conveyor_registry.core.stage_storage import manifest_for_sidecars, storage_ids_in_use
+from conveyor_registry.core.stage_versions import running_trials
 from conveyor_registry.core.tables import TableHosting
 from conveyor_sdk.wire.info_pb2 import ServiceDescription
 
@@ -28,6 +29,7 @@ def instance_message(instance: TableInstance) -> wire.StageInstance:
         service_endpoint=instance.service_endpoint,
         capabilities=description_message(instance.service),
         health=MESSAGE_OF_HEALTH[instance.health],
+        canary=instance.canary,
         zone=instance.zone,
         weight=None if instance.weight == 1 else instance.weight,
         leaving=instance.leaving,
@@ -49,6 +51,7 @@ def brief_instance_message(instance: TableInstance) -> wire.StageInstance:
         boot_id=instance.boot_id,
         sidecar_endpoint=instance.sidecar_endpoint,
         capabilities=capabilities,
+        canary=instance.canary,
         zone=instance.zone,
         weight=None if instance.weight == 1 else instance.weight,
         leaving=instance.leaving,
@@ -111,4 +114,5 @@ def head_message(
             for one in hosted
         ],
         origins=record.origins,
+        trials=running_trials(record),
     )

@@ -54,6 +54,8 @@ class LaneBalancer:
         self._context = context
         self._owner = owner
         self._strategy = Strategy.LEAST_LOADED
+        self._is_strict = False
+        """Whether the edge waits for the lane whose turn it is."""
         self._consumers: dict[int, Instance] = {}
         self._tiers: list[set[int]] = []
         """The instances of the preferred zones, from the narrowest choice to the widest."""
@@ -73,14 +75,13 @@ class LaneBalancer:
     def update(self, pipeline: Pipeline, edge: Edge, producer: InstanceKey) -> None:
         """Adopt the policy, the zones and the weights of a new table."""
         policy = pipeline.stages[edge.consumer].load_balancing or _DEFAULT
-        consumers = {one.index: one for one in pipeline.instances_of(edge.consumer)}
+        consumers = {one.index: one for one in pipeline.stable_instances_of(edge.consumer)}
         weights = {index: one.weight for index, one in consumers.items()}
         if weights != {index: one.weight for index, one in self._consumers.items()}:
             self._meters.clear()
             self._fastest = None
         self._consumers = consumers
         self._ramps = {index: one for index, one in self._ramps.items() if index in consumers}
-        self._strategy = policy.strategy or Strategy.LEAST_LOADED
         self._read_ahead = self._context.records_max(pipeline.stages[edge.producer])
         zones = {index: one.zone for index, one in consumers.items() if one.weight}
         listed = {index for index in zones if zones[index] in (policy.zones or ())} or set(zones)
@@ -88,10 +89,11 @@ class LaneBalancer:
         own_zone = [one.zone for one in producers if one.index == producer.number and one.zone]
         own = {index for index in listed if zones[index] in own_zone}
         self._tiers = [tier for tier in (own, listed) if 0 < len(tier) < len(zones)]
-        self.key_weights = None
-        if self._strategy is Strategy.CONSISTENT_HASH:
-            self._strategy = Strategy.LEAST_LOADED
-            self.key_weights = {index: weights[index] for index in listed}
+        hashes = policy.strategy is Strategy.CONSISTENT_HASH
+        self.key_weights = {index: weights[index] for index in listed} if hashes else None
+        default = Strategy.WEIGHTED if len({*weights.values()} - {0}) > 1 else Strategy.LEAST_LOADED
+        self._strategy = default if hashes else policy.strategy or default
+        self._is_strict = policy.strategy is Strategy.WEIGHTED
         self._is_uniform = len(consumers) < 2 or (
             self._strategy is Strategy.LEAST_LOADED
             and not self._tiers
@@ -171,17 +173,13 @@ class LaneBalancer:
         meters = [one for one in meters if self._consumers[one.lane.target.index].weight] or meters
         ahead = {index for index, ramp in self._ramps.items() if ramp.excess}
         meters = [one for one in meters if one.lane.target.index not in ahead] or meters
-        limits = self._fastest in meters and strategy is not Strategy.WEIGHTED
-        if strategy is not Strategy.WEIGHTED:
+        limits = self._fastest in meters and not self._is_strict
+        if not self._is_strict:
             meters = [
-                one
-                for one in meters
-                if one.lane.may_send and not (limits and 0 < one.limit <= one.load)
+                one for one in meters if one.lane.may_send and (not limits or one.has_room(now_ms))
             ]
         for tier in self._tiers:
-            near = [one for one in meters if one.lane.target.index in tier]
-            far = [one for one in meters if one.lane.target.index not in tier]
-            meters = [*with_spillover(near, far, now_ms)]
+            meters = self._prefer(tier, meters)
         if not meters:
             return None
         tied = best(strategy, meters, now_ms)
@@ -194,6 +192,17 @@ class LaneBalancer:
                 self.frame_records, 1 + chosen.limit // 3, chosen.limit - chosen.load
             )
         return chosen
+
+    def _prefer(self, tier: set[int], meters: list[LaneMeter]) -> list[LaneMeter]:
+        """Narrow the lanes to those of a preferred zone, unless that is overloaded."""
+        near = [one for one in meters if one.lane.target.index in tier]
+        far = [one for one in meters if one.lane.target.index not in tier]
+        if not any(one.lane.may_send for one in near):
+            return far or near
+        # A fast zone can hold all that the producer may read before it runs out of credit.
+        if 2 * sum([one.load for one in near]) > self._read_ahead:
+            return meters
+        return [*with_spillover(near, far, self._context.now_ms)]
 
     def _is_live(self, meter: LaneMeter) -> bool:
         """Return whether a lane without credit can be expected to get some soon."""
