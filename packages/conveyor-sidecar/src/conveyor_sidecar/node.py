@@ -339,7 +339,7 @@ class SidecarNode:
         self._live.on_change(self._on_settings)
 
     def _open_shadows(self, stack: AsyncExitStack, channel: LeaderChannel) -> None:
-        directory = Directory(ShadowsClient(channel, timeout_s=2).find)
+        directory = Directory(ShadowsClient(channel).find)
         sidecar_id, pools = self._identity.sidecar_id, self._open_pools(stack)
         self._shadows = Shadows(
             sidecar_id, self._local, directory, pools, lambda: self._demand.high
