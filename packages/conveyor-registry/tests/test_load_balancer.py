@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections import Counter
+from contextlib import suppress
 from datetime import timedelta
 
 import pytest
@@ -111,3 +112,63 @@ def test_lists_that_never_repeat_starve_no_instance(method, share):
         for zone in zones
         for one in zone
     }
+
+
+def test_least_loaded_counts_the_requests_in_flight():
+    balancer, both = LoadBalancer("least-loaded"), [service("a"), service("b")]
+    with balancer.request(both) as busy:
+        assert busy not in {balancer.select(both) for _ in range(4)}
+    assert len({balancer.select(both) for _ in range(4)}) == 2
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_latency_avoids_a_slow_or_quickly_failing_instance_but_retries_it(fails):
+    now, picks = [0.0], Counter()
+    balancer = LoadBalancer("latency", clock=lambda: now[0])
+    for _ in range(500):
+        with suppress(OSError), balancer.request([service("bad"), service("good")]) as endpoint:
+            picks[endpoint] += 1
+            if fails and endpoint == "bad:1":
+                raise OSError
+            now[0] += 1 if endpoint == "bad:1" else 0.1
+    assert 2 <= picks["bad:1"] <= 5
+
+
+@pytest.mark.parametrize("strategy", [None, "weighted", "least-loaded", "latency"])
+def test_the_own_zone_is_preferred_until_it_is_overloaded_or_unhealthy(strategy):
+    now = [0.0]
+    balancer = LoadBalancer(strategy, zone="a", clock=lambda: now[0])
+    near, far = service("near", zone="a"), service("far", zone="b")
+    with balancer.request([near, far]):
+        assert {balancer.select([near, far]) for _ in range(4)} == {"near:1"}
+        now[0] = 1
+        assert "far:1" in {balancer.select([near, far]) for _ in range(4)}
+    assert balancer.select([service("near", ServiceHealth.UNHEALTHY, zone="a"), far]) == "far:1"
+
+
+def test_only_the_keys_of_an_unhealthy_instance_move_whatever_the_order_of_the_list():
+    def owners(*services):
+        return [LoadBalancer("consistent-hash").select(services, key=str(n)) for n in range(200)]
+
+    before = owners(service("a"), service("b"), service("c"))
+    after = owners(service("c"), service("b", ServiceHealth.UNHEALTHY), service("a"))
+    assert {old for old, new in zip(before, after, strict=True) if old != new} == {"b:1"}
+    assert "b:1" not in after
+
+
+def test_a_standby_replaces_unhealthy_instances():
+    balancer, standby = LoadBalancer("weighted"), service("a", weight="0")
+    assert balancer.select([standby, service("b", ServiceHealth.DEGRADED)]) == "b:1"
+    assert balancer.select([standby, service("b", ServiceHealth.UNHEALTHY)]) == "a:1"
+
+
+def test_misuse_is_rejected():
+    with pytest.raises(ValueError, match="use one of least-loaded, weighted"):
+        LoadBalancer("fastest")
+    with pytest.raises(ValueError, match="omit `zone`"):
+        LoadBalancer("consistent-hash", zone="a")
+    for strategy, key in (("consistent-hash", None), ("weighted", b"")):
+        with pytest.raises(ValueError, match="`key`"):
+            LoadBalancer(strategy).select([service("a")], key=key)
+    with pytest.raises(LookupError, match="no instance"), LoadBalancer().request([]):
+        pass

@@ -11,21 +11,30 @@ not starve an instance either. Both the rotations and the histories are kept in 
 
 from __future__ import annotations
 
+import threading
+import time
 from collections import OrderedDict
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from itertools import count
 from typing import TypeVar
 
 from conveyor_raft.router import ServiceHealth
 from conveyor_registry.core.balance import after, heaviest
+from conveyor_registry.core.consistent_hash import ConsistentHash
+from conveyor_registry.core.strategies import Target, best, with_spillover
+from conveyor_registry.model import load_balancing
+from conveyor_registry.model.load_balancing import Strategy, weight_in, zone_in
 from conveyor_registry.views import RegisteredService
 
 NAMES_MAX = 1_024
 """The maximum number of candidate sets that keep their own rotation."""
 INSTANCES_MAX = 100_000
-WEIGHT_LABEL = "weight"
-WEIGHT_MAX = 1_000_000
+WEIGHT_LABEL = load_balancing.WEIGHT_LABEL
+WEIGHT_MAX = load_balancing.WEIGHT_MAX
+FAILURE_MS = 1_000
+"""The minimum latency of a failed request, so that failing quickly attracts no traffic."""
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -37,16 +46,17 @@ class _Rotation:
     credit: dict[str, int] = field(default_factory=dict)
 
 
-@dataclass(slots=True)
-class _History:
+@dataclass(slots=True, eq=False)
+class _History(Target):
     """What one instance has received, across all lists."""
 
     last_pick: int = 0
-    credit: int = 0
+    started_ms: list[float] = field(default_factory=list)
+    """When each request in flight started, oldest first."""
 
 
 class LoadBalancer:
-    """Selects a service instance by round robin or smooth weighted round robin.
+    """Selects a service instance. It is thread-safe.
 
     Healthy instances are preferred, then degraded or unknown ones. If all instances are unhealthy,
     the balancer still selects one.
@@ -55,9 +65,29 @@ class LoadBalancer:
     balancer = LoadBalancer()
     endpoint = balancer.select(await registry.get_services_by_name("prices"))
     ```
+
+    Args:
+        strategy: `weighted`, `least-loaded`, `latency` or `consistent-hash`, which all use the
+            label `weight`. The default is round robin.
+        zone: Prefer instances with this `zone` label while they keep up.
+        clock: Returns monotonic seconds, for measuring requests.
     """
 
-    def __init__(self) -> None:
+    def __init__(
+        self,
+        strategy: str | None = None,
+        *,
+        zone: str | None = None,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        if strategy not in (None, *Strategy):
+            raise ValueError(f"unknown strategy {strategy!r}; use one of {', '.join(Strategy)}")
+        if zone and strategy == Strategy.CONSISTENT_HASH:
+            raise ValueError("consistent-hash gives a key one instance in all zones; omit `zone`")
+        self._strategy = None if strategy is None else Strategy(strategy)
+        self._zone = zone or None
+        self._clock = clock
+        self._lock = threading.Lock()
         self._rotations: OrderedDict[tuple[str, frozenset[str]], _Rotation] = OrderedDict()
         self._histories: OrderedDict[str, _History] = OrderedDict()
         self._picks = count(1)
@@ -67,37 +97,109 @@ class LoadBalancer:
         """Create a balancer with no selection history."""
         return cls()
 
-    def select(self, services: Sequence[RegisteredService]) -> str | None:
-        """Return the next endpoint in round-robin order, or None if the list is empty."""
-        chosen = _choices(services)
-        if not chosen:
-            return None
-        rotation = self._rotation(chosen)
-        if rotation.last is None:
-            rotation.last = min(sorted(chosen), key=lambda one: self._history(one).last_pick)
-        else:
-            rotation.last = after(list(chosen), rotation.last)
-        self._history(rotation.last).last_pick = next(self._picks)
-        return chosen[rotation.last].endpoint
+    def select(
+        self, services: Sequence[RegisteredService], *, key: str | bytes | None = None
+    ) -> str | None:
+        """Return the next endpoint, or None if the list is empty.
+
+        `consistent-hash` requires a `key`. `least-loaded` and `latency` learn only from `request`.
+        """
+        with self._lock:
+            service = self._select(services, self._strategy, key)
+        return None if service is None else service.endpoint
 
     def select_weighted(self, services: Sequence[RegisteredService]) -> str | None:
         """Return the next endpoint, weighted by the label `weight` (default 1).
 
         A service with weight 0 is never selected. Returns None if no service has a positive weight.
         """
-        chosen = {
-            service_id: one for service_id, one in _choices(services).items() if weight_of(one) > 0
-        } or _choices([one for one in services if weight_of(one) > 0])
+        with self._lock:
+            service = self._select([*filter(weight_of, services)], Strategy.WEIGHTED, None)
+        return None if service is None else service.endpoint
+
+    @contextmanager
+    def request(
+        self, services: Sequence[RegisteredService], *, key: str | bytes | None = None
+    ) -> Iterator[str]:
+        """Select an endpoint, and measure the `with` block as one request to it.
+
+        Raises:
+            LookupError: The list is empty.
+        """
+        with self._lock:
+            service = self._select(services, self._strategy, key)
+            if service is None:
+                raise LookupError("no instance to select; check that the service is registered")
+            history, started_ms = self._history(service.service_id), self._clock() * 1000
+            history.started_ms.append(started_ms)
+        latency_min_ms = 0
+        try:
+            yield service.endpoint
+        except Exception:
+            latency_min_ms = FAILURE_MS
+            raise
+        finally:
+            with self._lock:
+                now_ms = self._clock() * 1000
+                history.started_ms.remove(started_ms)
+                history.observe(max(latency_min_ms, now_ms - started_ms), now_ms)
+
+    def _select(
+        self,
+        services: Sequence[RegisteredService],
+        strategy: Strategy | None,
+        key: str | bytes | None,
+    ) -> RegisteredService | None:
+        if (key is None) == (strategy is Strategy.CONSISTENT_HASH):
+            raise ValueError("pass a `key` if and only if the strategy is consistent-hash")
+        if not isinstance(key, str | bytes | None):
+            raise TypeError(f"the key must be str or bytes, not {type(key).__name__}")
+        if strategy is not None:
+            working = [one for one in services if one.health is not ServiceHealth.UNHEALTHY]
+            services = [*filter(weight_of, working or services)] or services
+        chosen = _choices(services)
         if not chosen:
             return None
-        weights = {service_id: weight_of(one) for service_id, one in chosen.items()}
+        if key is not None:
+            hashed = ConsistentHash({name: weight_of(one) or 1 for name, one in chosen.items()})
+            return chosen[hashed.owner(key.encode() if isinstance(key, str) else key)]
+        if self._zone or strategy in (Strategy.LEAST_LOADED, Strategy.LATENCY):
+            chosen = self._best(chosen, strategy or Strategy.WEIGHTED)
+        return chosen[self._next(chosen) if strategy is None else self._next_weighted(chosen)]
+
+    def _best(
+        self, chosen: Mapping[str, RegisteredService], strategy: Strategy
+    ) -> dict[str, RegisteredService]:
+        """Narrow the instances by zone and strategy."""
+        now_ms = self._clock() * 1000
+        services = {self._history(service_id): one for service_id, one in chosen.items()}
+        near: list[_History] = []
+        far: list[_History] = []
+        for history, service in services.items():
+            history.weight, history.load = weight_of(service) or 1, len(history.started_ms)
+            history.oldest_ms = history.started_ms[0] if history.load else now_ms
+            (near if zone_in(service.labels) == self._zone else far).append(history)
+        tied = best(strategy, with_spillover(near, far, now_ms), now_ms)
+        return {services[one].service_id: services[one] for one in tied}
+
+    def _next(self, chosen: Mapping[str, RegisteredService]) -> str:
+        rotation = self._rotation(chosen)
+        if rotation.last is None:
+            rotation.last = min(sorted(chosen), key=lambda one: self._history(one).last_pick)
+        else:
+            rotation.last = after(list(chosen), rotation.last)
+        self._history(rotation.last).last_pick = next(self._picks)
+        return rotation.last
+
+    def _next_weighted(self, chosen: Mapping[str, RegisteredService]) -> str:
         credit = self._rotation(chosen).credit
         if not credit:
             credit.update({one: self._history(one).credit for one in chosen})
-        best = heaviest(weights, credit)
+        found = heaviest({name: weight_of(one) or 1 for name, one in chosen.items()}, credit)
+        assert found is not None
         for service_id, amount in credit.items():
             self._history(service_id).credit = amount
-        return None if best is None else chosen[best].endpoint
+        return found
 
     def _rotation(self, chosen: Mapping[str, RegisteredService]) -> _Rotation:
         name = min(one.service_name for one in chosen.values())
@@ -120,8 +222,7 @@ def _use(cache: OrderedDict[K, V], key: K, kind: type[V], size_max: int) -> V:
 
 def weight_of(service: RegisteredService) -> int:
     """Return a service's weight, or 1 if the label is not an integer from 0 to 1,000,000."""
-    text = service.labels.get(WEIGHT_LABEL, "1")
-    return int(text) if text.isdecimal() and int(text) <= WEIGHT_MAX else 1
+    return weight_in(service.labels)
 
 
 def _choices(services: Sequence[RegisteredService]) -> dict[str, RegisteredService]:

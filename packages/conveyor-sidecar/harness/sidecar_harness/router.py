@@ -291,6 +291,10 @@ class Router:
     def change(self) -> None:
         """Increment the pipeline's version without changing the assignment."""
         self._version += 1
+        self._stages = {
+            name: changed(one, load_balancing=self._scenario.load_balancing(name, self._version))
+            for name, one in self._stages.items()
+        }
         self.revision += 1
         self._world.say("the pipeline is changed")
 
@@ -339,6 +343,7 @@ class Router:
 
     def _place(self, stage: str, index: int, sidecar: str) -> None:
         boot = self.boots[sidecar]
+        zone, weight = self._scenario.zone_and_weight(sidecar, stage, index)
         self._instances[stage, index] = Instance(
             stage,
             index,
@@ -347,6 +352,8 @@ class Router:
             self._scenario.address(sidecar, boot),
             f"{sidecar}/{stage}",
             boot_id=f"{sidecar}-{boot}" if self._world.odds(0.5) else "",
+            zone=zone,
+            weight=weight,
         )
 
     def _partition(self, name: str) -> SourcePartition:
@@ -377,6 +384,7 @@ class Router:
             made,
             stable_offsets=self._scenario.stable_offsets,
             spills=spills,
+            load_balancing=self._scenario.load_balancing(name, self._version),
             watermark=WatermarkPolicy(DISORDER_MS, self._scenario.idle_ms),
             table_output=self._table_output(name),
         )

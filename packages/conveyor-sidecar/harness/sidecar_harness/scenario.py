@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from random import Random
 
+from conveyor_registry.model.load_balancing import LoadBalancing, Strategy
 from conveyor_sidecar.core.options import EngineOptions
 from conveyor_sidecar.core.table import Order, Slow
 from sidecar_harness.records import LARGE_BYTES, SimStage
@@ -97,6 +98,27 @@ class Scenario:
     def hears_early(self) -> bool:
         """Whether the source is a queue that is told of acknowledgements before their commit."""
         return not (self.pushed or self.stable_offsets) and self.seed % 3 == 1
+
+    @property
+    def has_zones(self) -> bool:
+        """Whether instances have zones and weights, as in two worlds in seven."""
+        return self.seed % 7 in (2, 5)
+
+    def zone_and_weight(self, sidecar: str, stage: str, instance: int) -> tuple[str, int]:
+        """Return an instance's zone and weight, which change when it moves."""
+        if not self.has_zones:
+            return "", 1
+        weight = Random(f"{self.seed}/{sidecar}/{stage}/{instance}").choice((0, 1, 1, 2, 5))
+        return Random(f"{self.seed}/{sidecar}").choice("ab"), weight
+
+    def load_balancing(self, stage: str, version: int) -> LoadBalancing | None:
+        """Return a stage's policy, which changes with each version of the pipeline."""
+        if not self.has_zones:
+            return None
+        chance = Random(f"{self.seed}/{stage}/{version}")
+        strategies = [Strategy.CONSISTENT_HASH] * 3 if self.is_ordered(stage) else [*Strategy]
+        zones = chance.choice((None, None, ("a",), ("unknown",)))
+        return LoadBalancing(strategy=chance.choice([None, *strategies]), zones=zones)
 
     def is_broken(self, stage: str, instance: int, now_ms: int) -> bool:
         """Whether an instance fails for every record at this time."""

@@ -1,14 +1,15 @@
 """Round robin and smooth weighted round robin selection.
 
 Round robin continues after the last selected ID in sorted order, so no service is skipped for long
-when services come and go between selections. The weighted form is nginx's smooth algorithm. Each
-selection adds every weight to its credit, picks the largest credit, and subtracts the total weight
-from it, which spreads out the selections of a heavy service.
+when services come and go between selections. The weighted form applies the turns of `strategies`
+to credits that the caller stores by ID.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, MutableMapping, Sequence
+
+from conveyor_registry.core.strategies import Target, charge, next_in_turn
 
 
 def after(ids: Sequence[str], last: str | None) -> str:
@@ -21,14 +22,15 @@ def after(ids: Sequence[str], last: str | None) -> str:
 
 def heaviest(weights: Mapping[str, int], credit: MutableMapping[str, int]) -> str | None:
     """Return the next weighted selection and update `credit`, or None if all weights are 0."""
-    total = sum(weights.values())
-    if total <= 0:
+    ids = {
+        Target(weights[one], credit=credit.get(one, 0)): one
+        for one in sorted(weights)
+        if weights[one] > 0
+    }
+    if not ids:
         return None
-    for gone in [one for one in credit if one not in weights]:
-        del credit[gone]
-    for one in sorted(weights):
-        credit[one] = credit.get(one, 0) + weights[one]
-    weighty = [one for one in sorted(weights) if weights[one] > 0]
-    best = max(weighty, key=lambda one: credit[one])
-    credit[best] -= total
-    return best
+    chosen = next_in_turn([*ids])
+    charge([*ids], chosen)
+    credit.clear()
+    credit.update({one: target.credit for target, one in ids.items()})
+    return ids[chosen]

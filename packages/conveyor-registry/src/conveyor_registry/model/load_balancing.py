@@ -34,8 +34,9 @@ class LoadBalancing(ManifestPart):
     """How a stage's records, keys or source partitions are divided among its instances."""
 
     strategy: Strategy | None = None
-    """`least-loaded` (the default), `weighted` or `latency` for unordered edges into the stage, or
-    `consistent-hash` for ordered ones. Does not apply to sources.
+    """`least-loaded`, `weighted` or `latency` for unordered edges into the stage, or
+    `consistent-hash` for ordered ones. By default, unordered records follow the weights as far as
+    the instances keep up, and keys are divided evenly.
     """
     prefer_own_zone: Flag | None = None
     """Whether unordered edges into the stage send to instances in the sender's zone while those

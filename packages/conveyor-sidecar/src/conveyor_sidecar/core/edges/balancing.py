@@ -45,7 +45,7 @@ class LaneBalancer:
 
     Attributes:
         key_weights: The weights by which an ordered edge hashes its keys, or None for modulo.
-        frame_records: The maximum size of a frame on the lane that was chosen last.
+        frame_records: The maximum size of the frame for which a lane was just chosen.
     """
 
     def __init__(self, context: EngineContext, owner: Part) -> None:
@@ -123,6 +123,7 @@ class LaneBalancer:
         """Record a frame that a lane has just retained."""
         meter, index, now_ms = self._meter(lane), lane.target.index, self._context.now_ms
         meter.sent(frame.sequence, now_ms)
+        self.frame_records = self._context.options.frame_records
         if meter in self._tied:
             charge(self._tied, meter, frame.rows)
         if self._ramps:

@@ -3,7 +3,8 @@
 A source reads only so far beyond its oldest unacknowledged record. Credit lets every consumer queue
 a second or two of work, so a slow consumer would use up that distance while the fast ones sit idle.
 The producer therefore measures each lane's throughput, and limits a straggler's records in flight
-to what it can finish about as soon as the fastest lane finishes its own.
+to what it can finish about as soon as the fastest lane finishes its own. If even that takes too
+long, because its calls are slow at any size, the straggler gets only an occasional frame.
 """
 
 from __future__ import annotations
@@ -21,6 +22,8 @@ _SLOWER = 0.7
 _READ_AHEAD_SHARE = 0.7
 _SMOOTHING = 0.3
 _TIMED_MAX = 4_096
+_SUSPENSION_TIMES, _SUSPENSION_MAX_MS = 30, 30_000
+"""A straggler that is late even within its limit is suspended for a multiple of its latency."""
 
 
 class LaneMeter(Target):
@@ -29,20 +32,35 @@ class LaneMeter(Target):
     Attributes:
         lane: The lane.
         per_ms: The records that it acknowledges per millisecond while it has any; 0 if unknown.
+        floor_ms: Its shortest latency, which approximates the fixed cost of a call; 0 if unknown.
         active_ms: When it was opened, last acknowledged a frame, or got one after being idle.
         limit: For a straggler, the maximum number of records in flight; otherwise 0.
+        late_ms: A straggler that takes longer than this makes the other lanes wait.
     """
 
-    __slots__ = ("_in_flight", "active_ms", "lane", "limit", "per_ms")
+    __slots__ = (
+        "_in_flight",
+        "_resumes_ms",
+        "active_ms",
+        "floor_ms",
+        "lane",
+        "late_ms",
+        "limit",
+        "per_ms",
+    )
 
     def __init__(self, lane: LaneProducer, now_ms: int) -> None:
         super().__init__()
         self.lane = lane
         self.per_ms = 0.0
         self.active_ms = now_ms
-        self.limit = 0
+        self.floor_ms = self.limit = self.late_ms = self._resumes_ms = 0
         self._in_flight: deque[tuple[int, int, int]] = deque(maxlen=_TIMED_MAX)
         """The sequence of each frame, when it was sent, and the load including it."""
+
+    def has_room(self, now_ms: int) -> bool:
+        """Return whether the lane's limit, if it has one, allows another frame."""
+        return not self.limit or (self.load < self.limit and now_ms >= self._resumes_ms)
 
     def sent(self, sequence: int, now_ms: int) -> None:
         """Start timing a frame that the lane has just retained."""
@@ -62,9 +80,12 @@ class LaneMeter(Target):
             _, sent_ms, load = in_flight.popleft()
         if not load:
             return
-        self.observe(now_ms - sent_ms, now_ms)
-        per_ms = load / max(1, now_ms - sent_ms)
-        self.per_ms += (per_ms - self.per_ms) * (_SMOOTHING if self.per_ms else 1)
+        took_ms = max(1, now_ms - sent_ms)
+        self.observe(took_ms, now_ms)
+        self.floor_ms = min(took_ms, self.floor_ms or took_ms)
+        if load <= self.limit and took_ms > self.late_ms:
+            self._resumes_ms = now_ms + min(_SUSPENSION_TIMES * took_ms, _SUSPENSION_MAX_MS)
+        self.per_ms += (load / took_ms - self.per_ms) * (_SMOOTHING if self.per_ms else 1)
         if in_flight:
             self.oldest_ms = in_flight[0][1]
 
@@ -84,11 +105,13 @@ def limit_stragglers(
         return None
     read_ahead_ms = _READ_AHEAD_SHARE * read_ahead / sum([one.per_ms for one in meters])
     fastest_ms = fastest.delay_ms(now_ms)
-    horizon_ms = max(HORIZON_MIN_MS, min(read_ahead_ms, 2 * fastest_ms))
+    # Where calls have a fixed cost, a lane seems slow merely because it has had few records.
+    horizon_ms = max(HORIZON_MIN_MS, 3 * fastest.floor_ms, min(read_ahead_ms, 2 * fastest_ms))
     for one in meters:
         is_slow = 0 < one.per_ms < _SLOWER * fastest.per_ms
         straggles = is_slow and (
             one.limit or one.delay_ms(now_ms) > max(horizon_ms, fastest_ms / _SLOWER)
         )
         one.limit = 1 + int(one.per_ms * horizon_ms) if straggles else 0
+        one.late_ms = int(max(2 * read_ahead_ms, 3 * fastest_ms, HORIZON_MIN_MS))
     return fastest if any(one.limit for one in meters) else None
