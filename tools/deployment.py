@@ -140,6 +140,8 @@ def query_of(name: str) -> str:
         return f"histogram_quantile(0.99, sum by (pipeline, le) (rate({name}_bucket[~])))"
     by = "pipeline, stage" if name.startswith("conveyor_stage_") else "pod"
     by = "pipeline, edge" if name.startswith("conveyor_edge_") else by
+    by = "pipeline, stage" if name.endswith("_desired_replicas") else by
+    by = "pipeline, stage, policy, subject, state, figure" if "_policy_" in name else by
     if name.endswith("_total"):
         return f"sum by ({by}) (rate({name}[~]))"
     return f"max by ({by}) ({name})"
@@ -201,6 +203,17 @@ def values_schema() -> Data:
     schema["properties"]["connectorHosts"] |= {
         "propertyNames": {"pattern": NAME},
         "additionalProperties": {"$ref": "#/properties/connectorHostDefaults"},
+    }
+    workload: Data = {
+        **{key: {"type": "string", "pattern": NAME} for key in ("name", "namespace")},
+        **{key: {"type": "string", "minLength": 1} for key in ("pipeline", "stage")},
+        "maxReplicas": {"type": "integer", "minimum": 1},
+    }
+    schema["properties"]["autoscaling"]["properties"]["workloads"]["items"] = {
+        "type": "object",
+        "properties": workload | {"kind": {"enum": ["Deployment", "StatefulSet"]}},
+        "required": list(workload),
+        "additionalProperties": False,
     }
     schema["properties"]["global"] = {"type": "object"}  # Set by parent charts.
     return {"$schema": "https://json-schema.org/draft-07/schema#", **schema}

@@ -141,6 +141,15 @@ networkPolicy:
   # containers then need their own policy.
   sidecars: false
 
+# Scales the workloads of stages that have an `autoscale` policy; see docs/autoscaling.md. Requires
+# KEDA and monitoring.enabled.
+autoscaling:
+  # The URL at which KEDA queries Prometheus.
+  prometheus: ""
+  # Such as [{name: model, namespace: shop, pipeline: orders, stage: score, maxReplicas: 20}]. `kind`
+  # is Deployment (the default) or StatefulSet. `pipeline` may be written as NAMESPACE/NAME.
+  workloads: []
+
 monitoring:
   # Creates a ServiceMonitor, a PodMonitor and alert rules. Requires the Prometheus operator.
   enabled: false

@@ -32,7 +32,7 @@ CHART = ROOT / "deploy" / "chart"
 VERSIONS = ("1.29", "1.37")
 """The oldest version that the chart supports, and the newest whose schemas are available."""
 FIRST = Path(__file__).with_name("first.yaml")
-UNKNOWN = {"ServiceMonitor", "PodMonitor", "PrometheusRule", "Pipeline"}
+UNKNOWN = {"ServiceMonitor", "PodMonitor", "PrometheusRule", "ScaledObject", "Pipeline"}
 """Third-party kinds, which have no schema in Kubernetes."""
 
 Data = dict[str, Any]
@@ -61,6 +61,12 @@ VALUES: dict[str, Data] = {
         "sidecars": {"namespaces": ["a", "123"]},
         "networkPolicy": {"sidecars": True, "clients": [{"ipBlock": {"cidr": "10.0.0.0/8"}}]},
         "monitoring": {"enabled": True, "labels": {"release": "prometheus"}, "dashboard": True},
+        "autoscaling": {
+            "prometheus": "http://prometheus:9090",
+            "workloads": [
+                {"name": "m", "namespace": "a", "pipeline": "b/p", "stage": "s", "maxReplicas": 9}
+            ],
+        },
     },
 }
 

@@ -49,6 +49,7 @@ def _show(context: CommandContext, found: Explanation) -> None:
                 "culprit": found.culprit or None,
                 "unknown": found.unknown,
                 "evidence": list(found.evidence),
+                "policies": list(found.policies),
                 "others": [
                     {"place": o.place, "sentence": o.sentence, "evidence": list(o.evidence)}
                     for o in found.others
@@ -60,4 +61,5 @@ def _show(context: CommandContext, found: Explanation) -> None:
     lines = [Text(shown(found.sentence), style="bold")]
     lines += [Text(shown(f"  {line}")) for line in found.evidence]
     lines += [Text(shown(f"also: {other.sentence}"), style="dim") for other in found.others]
+    lines += [Text(shown(f"policy: {line}"), style="dim") for line in found.policies]
     print_lines(*lines)

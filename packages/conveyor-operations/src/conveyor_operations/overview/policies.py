@@ -17,18 +17,19 @@ def restraints(stage: StageStatus) -> list[PolicyReport]:
 
 
 def policy_sentence(stage: StageStatus, report: PolicyReport) -> str:
-    """Describe what a policy is doing."""
+    """Describe what a policy is doing. The remedy is included unless the evidence has it."""
     name = f"{report.policy} {report.subject}".rstrip()
-    return f"stage {stage.stage}: {report.message} ({name}: {report.state})"
+    remedy = f"; {report.remedy}" if report.remedy and report.impact < Impact.SLOWS else ""
+    return f"stage {stage.stage}: {report.message}{remedy} ({name}: {report.state})"
 
 
 def policy_evidence(report: PolicyReport) -> tuple[str, ...]:
-    """Return a policy's remedy and its figures as lines of text."""
+    """Return a policy's figures as a line of text, after the remedy if it restrains its stage."""
     figures = "; ".join(
         f"{name.replace('_', ' ')}: {f'{value:,.3f}'.rstrip('0').rstrip('.')}"
         for name, value in _figures(report).items()
     )
-    return tuple(filter(None, (report.remedy, figures)))
+    return tuple(filter(None, (report.remedy if report.impact >= Impact.SLOWS else "", figures)))
 
 
 def policy_data(report: PolicyReport) -> Data:

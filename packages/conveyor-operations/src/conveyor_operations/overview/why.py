@@ -94,6 +94,7 @@ class Explanation:
             problem.
         blocks: Whether no records pass there, or some records never will.
         unknown: Whether the cause is that a sidecar has no current report.
+        policies: The state of each routing policy that causes no problem.
     """
 
     sentence: str
@@ -102,6 +103,7 @@ class Explanation:
     culprit: str = ""
     blocks: bool = False
     unknown: bool = False
+    policies: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,7 +148,8 @@ def explain(status: PipelineStatusResponse) -> Explanation:
     warnings = [one for stage in status.stages for one in _policies(stage, Impact.WARNING)]
     return replace(
         found,
-        evidence=(*found.evidence, *map(last_stored, status.checkpoints), *_policy_notes(status)),
+        evidence=(*found.evidence, *map(last_stored, status.checkpoints)),
+        policies=tuple(_policy_notes(status)),
         others=(
             *found.others,
             *_unreachable_letters(status),
@@ -394,7 +397,8 @@ def _own(stage: StageStatus, graph: _Graph) -> list[Cause]:
     stuck = _stuck(stage, graph)
     symptoms = [stuck] if stuck is not None else [_retries(stage), _slow_call(stage)]
     found = [_disconnected(stage), _unread(stage), _uncut(stage), _letters(stage)]
-    found += _policies(stage, Impact.BLOCKS) or [*_policies(stage, Impact.SLOWS), *symptoms]
+    blocking = _policies(stage, Impact.BLOCKS)
+    found += [*blocking, *_policies(stage, Impact.SLOWS), *(() if blocking else symptoms)]
     own = [finding for finding in found if finding is not None]
     if own or graph.is_victim(stage.stage):
         return own

@@ -33,11 +33,12 @@ class LoadSample:
         replicas: The number of replicas.
         utilization: The mean fraction of the time for which their handlers were busy.
         rate: The records per second that the stage completed.
-        backlog: The records that wait for the stage.
+        backlog: The records that wait on the stage's incoming edges.
         is_saturated: Whether upstream stages wait for its credit.
         is_backpressured: Whether it waits for the credit of a downstream stage.
         held_by: What else limits its throughput regardless of the number of replicas.
         busiest: The highest utilization of a replica, if ordering ties records to replicas.
+        unread: The stage's share of its sources' backlog. Another stage may be the cause of it.
     """
 
     duration_ms: int
@@ -49,16 +50,16 @@ class LoadSample:
     is_backpressured: bool = False
     held_by: str = ""
     busiest: float = 0
+    unread: float = 0
 
-    @property
-    def backlog_s(self) -> float:
-        """The time that the backlog takes to process. The rate is 0 during a long call."""
-        return self.backlog / max(self.rate, 1_000 / self.duration_ms)
+    def seconds_for(self, records: float) -> float:
+        """Return the time that records take to process. The rate is 0 during a long call."""
+        return records / max(self.rate, 1_000 / self.duration_ms)
 
     @property
     def is_behind(self) -> bool:
         """Whether records arrive faster than the stage processes them."""
-        return self.is_saturated or self.backlog_s >= BEHIND_S
+        return self.is_saturated or self.seconds_for(self.backlog) >= BEHIND_S
 
 
 class Autoscaler:
@@ -93,7 +94,8 @@ class Autoscaler:
     def _decide(self, load: LoadSample) -> int:
         policy, desired = self.policy, self.desired or load.replicas
         busy = load.replicas * max(load.utilization, load.busiest)
-        work = busy * (1 + load.backlog_s * 1_000 / policy.catch_up_ms)
+        backlog_s = load.seconds_for(load.backlog + load.unread) if load.is_behind else 0
+        work = busy * (1 + backlog_s * 1_000 / policy.catch_up_ms)
         needed = ceil(work / policy.utilization)
         grows = load.is_behind and not load.held_by and load.utilization >= policy.utilization
         self.is_capped = grows and needed > policy.max and load.replicas >= policy.max
@@ -124,6 +126,7 @@ def _summary(window: list[LoadSample]) -> LoadSample:
         utilization=mean(lambda one: one.utilization),
         rate=mean(lambda one: one.rate),
         backlog=window[-1].backlog,
+        unread=window[-1].unread,
         is_saturated=mean(lambda one: one.is_saturated) >= _MOSTLY,
         held_by=held_by,
         busiest=mean(lambda one: one.busiest),

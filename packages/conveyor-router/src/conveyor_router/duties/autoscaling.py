@@ -72,7 +72,7 @@ class Autoscaling:
             usable = min(policy.max, stage.wanted or policy.max)
             scaled.scaler.policy = policy.model_copy(update={"max": usable})
             try:
-                if sample := scaled.sampler.sample(state, pipeline, status):
+                if sample := scaled.sampler.sample(state, record, status):
                     scaled.scaler.observe(sample)
                 scaled.unknown_because = ""
             except LoadUnknownError as reason:
@@ -109,6 +109,10 @@ def _report(scaler: Autoscaler, unknown_because: str) -> PolicyReport:
     else:
         state = "steady" if desired == load.replicas else "scaling"
         message = f"wants {replicas} and has {load.replicas}, {load.utilization:.0%} busy"
-    gauges = {DESIRED: desired, "replicas": load.replicas, "backlog_records": round(load.backlog)}
+    gauges = {
+        DESIRED: desired,
+        "replicas": load.replicas,
+        "backlog_records": round(load.backlog + load.unread),
+    }
     peaks = {"utilization_ratio": round(load.utilization, 3)}
     return PolicyReport(POLICY, state, message, impact, remedy, gauges=gauges, peaks=peaks)

@@ -15,9 +15,9 @@ _STATES = {
         "the first assignment of {} waits for more instances",
         "shorten `rebalance.delay`",
     ),
-    "delayed": ("{} will move after the new owner's start-up delay", "shorten `rebalance.delay`"),
-    "pacing": ("{} will move in later rounds", "raise `rebalance.maxMoves` or shorten `every`"),
-    "frozen": ("rebalancing is frozen; {} would move otherwise", "remove `rebalance.freeze`"),
+    "delayed": ("{} will move after the new owner's start-up delay", ""),
+    "pacing": ("{} will move in later rounds", ""),
+    "frozen": ("rebalancing is frozen; {} would move otherwise", ""),
     "balanced": ("no partition is waiting to move", ""),
 }
 """The message and the remedy for each state."""

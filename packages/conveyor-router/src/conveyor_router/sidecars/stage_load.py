@@ -10,8 +10,10 @@ from conveyor_grpc.wire.admin_pb2 import PipelineStatusResponse, StageStatus
 from conveyor_operations.overview.policies import restraints
 from conveyor_operations.overview.silence import unknown_stages
 from conveyor_operations.overview.why import is_stuck
-from conveyor_raft.router import RouterState
+from conveyor_raft.router import PipelineRecord, RouterState
+from conveyor_registry import parsed_pipeline
 from conveyor_registry.core.autoscaler import LoadSample
+from conveyor_registry.core.stage_versions import canary_version
 from conveyor_registry.model import Pipeline
 from conveyor_registry.model.policies import Order, Slow
 from conveyor_router.sidecars.counters import CountersBook
@@ -50,15 +52,17 @@ class LoadSampler:
         self._previous: dict[_Process, _Reading] = {}
 
     def sample(
-        self, state: RouterState, pipeline: Pipeline, status: PipelineStatusResponse
+        self, state: RouterState, record: PipelineRecord, status: PipelineStatusResponse
     ) -> LoadSample | None:
         """Return the load since the last sample, or None until every sidecar has reported again.
 
         Raises:
             LoadUnknownError: Figures are missing. The next sample will not span this gap.
         """
+        pipeline = parsed_pipeline(record.manifest)
+        canary = canary_version(record, pipeline.stage(self._stage_id))
         previous, self._previous = self._previous, {}
-        self._previous, services = self._read(state, status)
+        self._previous, services = self._read(state, status, canary)
         if previous.keys() != self._previous.keys():
             return None
         changes = {
@@ -84,6 +88,7 @@ class LoadSampler:
             utilization=fmean(min(1, share) for share in busy.values()),
             rate=sum(change.completed * 1_000 / change.at_ms for change in changes.values()),
             backlog=_backlog(pipeline, status, stage),
+            unread=_unread(pipeline, status, stage),
             is_saturated=any(edge.to_stage == stage.stage for edge in waiting),
             is_backpressured=any(
                 edge.from_stage == stage.stage and edge.slow is Slow.BLOCK for edge in waiting
@@ -93,7 +98,7 @@ class LoadSampler:
         )
 
     def _read(
-        self, state: RouterState, status: PipelineStatusResponse
+        self, state: RouterState, status: PipelineStatusResponse, canary: str | None
     ) -> tuple[dict[_Process, _Reading], dict[str, set[str]]]:
         """Return the latest readings, and the addresses of each replica's services."""
         if status.summary.phase != "Running":
@@ -105,6 +110,8 @@ class LoadSampler:
         for row in state.instances_of(status.pipeline):
             if row.stage != self._stage_id or (sidecar := state.sidecars[row.sidecar_id]).draining:
                 continue
+            if (service := state.services.get(row.service_id)) and service.version == canary:
+                continue  # A canary runs in another workload than the one that is scaled.
             report = self._counters.report(row.sidecar_id)
             found = self._counters.at(row.sidecar_id, status.pipeline, row.stage)
             if report is None or found is None:
@@ -133,10 +140,16 @@ def _held_by(stage: StageStatus, change: _Reading) -> str:
 
 
 def _backlog(pipeline: Pipeline, status: PipelineStatusResponse, stage: StageStatus) -> float:
-    """Estimate the records that wait for a stage, on its edges and in the sources upstream."""
+    """Estimate the records that wait on a stage's incoming edges."""
     outstanding = {edge.edge: edge.outstanding for edge in status.edges}
     incoming = sum(outstanding[one.id] for one in pipeline.edges if one.to_stage == stage.stage)
     outgoing = [outstanding[one.id] for one in pipeline.edges if one.from_stage == stage.stage]
+    # A record stays outstanding until its outputs are acknowledged.
+    return max(0, incoming - max(outgoing, default=0))
+
+
+def _unread(pipeline: Pipeline, status: PipelineStatusResponse, stage: StageStatus) -> float:
+    """Estimate the records for a stage that its sources have yet to read."""
     upstream = {stage.stage}
     for one in reversed(status.stages):
         if one.stage in upstream:
@@ -144,5 +157,4 @@ def _backlog(pipeline: Pipeline, status: PipelineStatusResponse, stage: StageSta
     sources = [one.total for one in status.stages if one.kind == "Source" and one.stage in upstream]
     # Filters and fan-out decide how many of a source's records reach this stage.
     share = stage.total.records_in / max(1, sum(one.records_in for one in sources))
-    # A record stays outstanding until its outputs are acknowledged.
-    return max(0, incoming - max(outgoing, default=0)) + share * sum(o.backlog for o in sources)
+    return share * sum(o.backlog for o in sources)

@@ -10,9 +10,8 @@ export const policyTone = (policy) => TONES[policy.impact] ?? "calm";
 
 function Details({ policy }) {
   const figures = Object.entries(policy.figures).map(([name, value]) => `${name.replaceAll("_", " ")}: ${number.format(value)}`);
-  const remedy = policy.impact !== "none" && policy.remedy;
   return html`<div>
-    <${Said} text=${[policy.message, remedy].filter(Boolean).join("; ")} />
+    <${Said} text=${[policy.message, policy.remedy].filter(Boolean).join("; ")} />
     <div class="aside">${figures.join(" · ")}</div>
   </div>`;
 }
@@ -27,6 +26,8 @@ const COLUMNS = [
 export function Policies({ stages }) {
   const rows = stages.flatMap(({ stage, policies }) => policies.map((one) => ({ ...one, stage })));
   if (!rows.length) return null;
-  return html`<h2>Policies</h2>
-    <${Table} label="Policies" columns=${COLUMNS} rows=${rows} keyOf=${(one) => `${one.stage} ${one.policy} ${one.subject}`} />`;
+  return html`<section class="policies">
+    <h2>Policies</h2>
+    <${Table} label="Policies" columns=${COLUMNS} rows=${rows} keyOf=${(one) => `${one.stage} ${one.policy} ${one.subject}`} />
+  </section>`;
 }
