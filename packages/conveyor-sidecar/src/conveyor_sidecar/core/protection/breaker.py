@@ -17,21 +17,21 @@ exactly like an outage. The breaker therefore *releases* some to the dead letter
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from typing import Protocol
 
 from conveyor_registry.model.protection import CircuitBreakerPolicy
 from conveyor_sdk.carrier.frame import Frame
 from conveyor_sdk.carrier.policy_report import Impact, PolicyReport
 from conveyor_sidecar.core.callbacks import Part
-from conveyor_sidecar.core.context import EngineContext
+from conveyor_sidecar.core.context import FORMER_MAX, EngineContext
 from conveyor_sidecar.core.events import Failure, FailureKind
 from conveyor_sidecar.core.lanes.ack_tracking import TrackedFrame
 from conveyor_sidecar.core.lanes.incoming_lanes import IncomingLanes
 from conveyor_sidecar.core.lanes.lane import Receipt
 from conveyor_sidecar.core.protection.evidence import Evidence
+from conveyor_sidecar.core.protection.outage import Outage
 from conveyor_sidecar.core.protection.waiting_records import WaitingRecords, is_untried
 from conveyor_sidecar.core.stage.end_of_input import asks_on, has_control_records
 from conveyor_sidecar.core.table import InstanceKey, Stage
@@ -39,7 +39,6 @@ from conveyor_sidecar.core.timers import Timer
 
 PROBE_MIN_MS, PROBE_MAX_MS = 100, 5_000
 _SHOWN_WAIT_MS = 1_000
-_PROBED_MAX = 256
 TAIL_ROWS_MAX = 1_000
 """The most rows that are released together because the input seems to have ended."""
 _REMEDY = (
@@ -57,36 +56,6 @@ class BreakerOwner(Part, Protocol):
     alone: bool
 
 
-@dataclass(slots=True)
-class _Outage:
-    """The state of an open breaker.
-
-    Attributes:
-        released_ms: When it opened or last released records.
-        input_ms: When it opened or last received new input.
-        wait_ms: The delay after the latest probe, or 0 if that succeeded.
-        quota: The rows that it has released and not yet dead-lettered.
-        rows_max: The most rows that have waited here at once.
-        shares: Whether a probe has failed since records were last offered to other instances.
-        is_shown: Whether it is reported. An instance that only got the last attempt of bad records
-            passes them on quietly, to the instance that has seen their neighbours succeed.
-        probed: The IDs of the latest ordered probes.
-    """
-
-    released_ms: int
-    input_ms: int
-    wait_ms: int = 0
-    probes: int = 0
-    releases: int = 0
-    quota: int = 0
-    rows_max: int = 0
-    shares: bool = False
-    is_ordered: bool = False
-    has_released_tail: bool = False
-    is_shown: bool = False
-    probed: deque[bytes] = field(default_factory=lambda: deque(maxlen=_PROBED_MAX))
-
-
 class Breaker:
     """Reviews the results of an instance's calls, and schedules its probes.
 
@@ -99,7 +68,7 @@ class Breaker:
         self, context: EngineContext, owner: BreakerOwner, waiting: WaitingRecords
     ) -> None:
         self.is_watching = False
-        self.outage: _Outage | None = None
+        self.outage: Outage | None = None
         self._context = context
         self._owner = owner
         self._waiting = waiting
@@ -115,6 +84,11 @@ class Breaker:
     def is_releasing(self) -> bool:
         """Whether failed records must stay here, since another instance would hold them again."""
         return self.outage is not None and self.outage.quota > 0
+
+    @property
+    def blocks(self) -> bool:
+        """Whether the instance's records are reported as held."""
+        return self.outage is not None and self.outage.is_shown
 
     def update(self, policy: CircuitBreakerPolicy | None, instances: int) -> None:
         """Apply the stage's current policy, which is None if the breaker is disabled."""
@@ -185,12 +159,19 @@ class Breaker:
             self._next_probe.cancel()
             self._next_probe = None
 
+    def suspend(self) -> None:
+        """Keep the state for the next assignment, or a crash loop would keep resetting it."""
+        kept = self._context.suspended_breakers
+        kept[self._owner.key] = self._evidence, self.outage
+        if len(kept) > FORMER_MAX:
+            del kept[next(iter(kept))]
+
     def reports(self, rows: int) -> list[PolicyReport]:
         """Describe a breaker that has opened at least once, and whose instance has `rows`."""
         if not self._counters["opened"]:
             return []
         state, impact, message = "closed", Impact.NONE, "the circuit breaker is closed"
-        if blocks := self.outage is not None and self.outage.is_shown and rows > 0:
+        if blocks := self.blocks and rows > 0:
             state, impact = "open", Impact.BLOCKS
             message = f"the circuit breaker is open because nearly all records fail: {self._reason}"
         elif self.outage is not None:
@@ -276,7 +257,7 @@ class Breaker:
 
     def _probe_responded(
         self,
-        outage: _Outage,
+        outage: Outage,
         tracked: TrackedFrame,
         failures: Sequence[Failure],
         *,
@@ -300,7 +281,7 @@ class Breaker:
             self._evidence.explained = max(self._evidence.explained, failed)
             self._close("other records succeed")
 
-    def _probe_failed(self, outage: _Outage, policy: CircuitBreakerPolicy, frame: Frame) -> None:
+    def _probe_failed(self, outage: Outage, policy: CircuitBreakerPolicy, frame: Frame) -> None:
         if outage.quota or self._next_probe is not None:
             return
         outage.rows_max = max(outage.rows_max, frame.rows + self._waiting.rows)
@@ -320,7 +301,7 @@ class Breaker:
         self._next_probe = None
         self._context.touch(self._owner)
 
-    def _release_if_due(self, outage: _Outage, policy: CircuitBreakerPolicy) -> None:
+    def _release_if_due(self, outage: Outage, policy: CircuitBreakerPolicy) -> None:
         now_ms = self._context.now_ms
         if now_ms - outage.released_ms < policy.hold_ms:
             return
@@ -345,11 +326,11 @@ class Breaker:
         )
 
     def _open(self) -> None:
-        self.outage = _Outage(self._context.now_ms, self._context.now_ms)
+        self.outage = Outage(self._context.now_ms, self._context.now_ms)
         for tracked in self._waiting:
             self.arrived(tracked)
 
-    def _show(self, outage: _Outage) -> None:
+    def _show(self, outage: Outage) -> None:
         outage.is_shown, outage.released_ms = True, self._context.now_ms
         self._counters["opened"] += 1
         self._note(
@@ -359,7 +340,7 @@ class Breaker:
         )
 
     def _close(self, cause: str) -> None:
-        if self.outage is not None and self.outage.is_shown:
+        if self.blocks:
             self._note(f"the circuit breaker closed because {cause}", False)
         self.outage = None
         self.end_wait()
