@@ -32,6 +32,8 @@ from conveyor_sidecar.core.effects import (
 from conveyor_sidecar.core.journal.journal import Journal
 from conveyor_sidecar.core.messages import LaneMessage
 from conveyor_sidecar.core.options import EngineOptions, RandomSource
+from conveyor_sidecar.core.protection.evidence import Evidence
+from conveyor_sidecar.core.protection.outage import Outage
 from conveyor_sidecar.core.source.partition import ResumePoint
 from conveyor_sidecar.core.stage.service_process import Process
 from conveyor_sidecar.core.stage.suspects import Suspects
@@ -92,6 +94,7 @@ class EngineContext:
         self.edges: dict[tuple[str, str], EdgeAccount] = {}
         self.processes: dict[str, Process] = {}
         self.suspects = Suspects()
+        self.suspended_breakers: dict[InstanceKey, tuple[Evidence, Outage | None]] = {}
         self.journal = Journal(options.journal_bytes)
         self.numbers = count(1)
         self.lane_numbers = count(1)

@@ -172,6 +172,8 @@ class Calls:
     @property
     def put_off(self) -> int:
         """The number of rows waiting for a retry."""
+        if self.breaker.blocks:
+            return self.rows
         return sum([tracked.frame.rows for tracked in self._delayed.values()])
 
     @property
@@ -525,6 +527,7 @@ class Calls:
         for tracked in [*tracked_frames, *(call.tracked for call in self._open.values())]:
             self._count(tracked.frame, -1)
             if tracked.suspicion is not None:
+                self.breaker.suspend()
                 self._context.suspects.remember(self._owner.key, tracked.frame, tracked.suspicion)
         self._turns.clear()
         self._again.clear()
