@@ -140,6 +140,7 @@ STAGE_KEYS: Mapping[str, int] = {
     "slowStart": 3,
     "version": 3,
     "canary": 3,
+    "shadow": 3,
     "autoscale": 3,
     "rebalance": 3,
     "rateLimit": 3,
