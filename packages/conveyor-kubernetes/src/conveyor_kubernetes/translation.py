@@ -71,6 +71,8 @@ def _with_texts(spec: Any) -> Any:
     for stage in (spec or {}).get("stages") or ():
         if stage.get("config"):
             stage["config"] = _texts(stage["config"])
+        if (stage.get("shadow") or {}).get("config"):
+            stage["shadow"]["config"] = _texts(stage["shadow"]["config"])
         if stage.get("match"):
             stage["match"] = _texts(stage["match"])
     return spec

@@ -153,7 +153,7 @@ def _rows(differences: list[dict[str, Any]]) -> Iterator[tuple[str, ...]]:
     """Yield the cells, with long values cut to the place where they begin to differ."""
     for one in differences:
         values = [one["stable"] or "", one["shadow"] or ""]
-        same = len(commonprefix(values))
+        same = len(commonprefix(values))  # noqa: RUF071 - these are not paths
         if same > _VALUE_WIDTH - 8:
             values = ["…" + value[same - 8 :] for value in values]
         name = f"{one['output']}: {one['field']}" if one["output"] else one["field"]

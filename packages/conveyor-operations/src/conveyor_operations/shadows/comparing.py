@@ -68,7 +68,9 @@ async def compare_shadow(
                 await reader.collect(for_s, timeout_s)
             except AWAY as error:
                 if reader.run or not running or sidecar.sidecar_id in running:
-                    report.gaps.append(f"sidecar {sidecar.sidecar_id}: {error.message}")
+                    why = f"no results from {sidecar.endpoint}; check that it is up and upgraded"
+                    why = error.message if isinstance(error, NotReadyError) else why
+                    report.gaps.append(f"sidecar {sidecar.sidecar_id}: {why}")
 
     sidecars = [one for one in await possible_holders(client, pipeline) if not one.is_gone]
     for outcome in await asyncio.gather(*map(collect, sidecars), return_exceptions=True):

@@ -96,8 +96,8 @@ class Differ:
                 yield from self._changes(stable, shadow, name)
             else:
                 text = ", ".join(f"{path_name(at)}={self._shown(at, row[at])}" for at in row)
-                values = (None, text) if stable is None else (text, None)
-                yield FieldDifference(("@output",), *values, name)
+                old, new = (None, text) if stable is None else (text, None)
+                yield FieldDifference(("@output",), old, new, name)
 
     def _changes(self, stable: Fields, shadow: Fields, output: str) -> Iterator[FieldDifference]:
         for path in stable | shadow:

@@ -123,7 +123,8 @@ class Comparison:
 
     async def _send(self, copy: Copy[StableCall], instance: wire.ShadowInstance) -> None:
         timeout_s = TIMEOUTS_PER_COPY * copy.content.call.timeout_ms / 1000
-        self.queue.charge(_CALL_CPU_MS + _CPU_MS_PER_BYTE * copy.size)
+        sampled = len(copy.content.indexes) / copy.content.call.frame.count
+        self.queue.charge(_CALL_CPU_MS + _CPU_MS_PER_BYTE * copy.size * sampled)
         try:
             with self._charged():
                 expected = Expectation(copy.content)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Awaitable, Callable
 
@@ -38,10 +39,11 @@ class Directory:
             return found
         keep_s = FRESH_S
         try:
-            found = await self._find(pipeline, stage)
+            async with asyncio.timeout(FRESH_S if found.instances else None):
+                found = await self._find(pipeline, stage)
         except NotFoundError:
             found = empty
-        except ControlError:
+        except (ControlError, TimeoutError):
             keep_s = OUTAGE_S if found.instances else FRESH_S
         self._known.pop(key, None)
         self._known[key] = time.monotonic() + keep_s, found
