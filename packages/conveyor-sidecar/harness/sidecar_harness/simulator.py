@@ -29,6 +29,7 @@ from sidecar_harness.applications import Applications
 from sidecar_harness.faults import Faults
 from sidecar_harness.ledger import Broken, Ledger
 from sidecar_harness.network import Network
+from sidecar_harness.rate_limits import LIMITED_SEEDS, SimLimit
 from sidecar_harness.redriver import Redriver
 from sidecar_harness.router import Router
 from sidecar_harness.scenario import Scenario, scenario
@@ -100,7 +101,8 @@ def run(seed: int, tell: bool = False) -> Outcome:
 def _live(plan: Scenario, world: World, ledger: Ledger) -> None:
     network = Network(world, plan.latency_ms, 0.0)
     names = [f"s{number}" for number in range(plan.sidecars)]
-    sidecars = {name: SimSidecar(name, world, network, ledger) for name in names}
+    create = SimLimit(world, ledger).sidecar if plan.seed in LIMITED_SEEDS else SimSidecar
+    sidecars = {name: create(name, world, network, ledger) for name in names}
     router = Router(world, ledger, dict.fromkeys(names, 1))
     redriver = Redriver(world, ledger, router, sidecars)
     faults = Faults(world, ledger, network, router, sidecars)

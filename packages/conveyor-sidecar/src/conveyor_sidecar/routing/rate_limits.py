@@ -16,23 +16,33 @@ _QUEUE_MIN = 4
 
 
 def with_rate_limits(manifest: model.Pipeline, pipeline: routes.Pipeline) -> routes.Pipeline:
-    """Return the pipeline with its limits, and with about a second of records in each queue."""
+    """Return the pipeline with the limits of its manifest."""
     stages = dict(pipeline.stages)
-    pending: list[tuple[str, int]] = []
     for stage in manifest.stages:
         if (rate := stage.rate_limit) is not None:
             group = stage.rate_limit_group or ""
             key = limit_key(pipeline.name, stage.id, group)
             limit = routes.RateLimit(key, rate.per_second, str(rate), group, rate.counts_batches)
             stages[stage.id] = replace(stages[stage.id], rate_limit=limit)
-            size = stages[stage.id].batch.records if rate.counts_batches else 1
-            pending.append((stage.id, max(_QUEUE_MIN, size, int(rate.per_second * size))))
-    edges = list(pipeline.edges)
+    return with_short_queues(replace(pipeline, stages=stages))
+
+
+def with_short_queues(pipeline: routes.Pipeline) -> routes.Pipeline:
+    """Return the pipeline with about a second of records in each queue upstream of a limit."""
+    stages, edges = dict(pipeline.stages), list(pipeline.edges)
+    pending: list[tuple[str, int]] = []
+    for name, stage in stages.items():
+        if (limit := stage.rate_limit) is not None:
+            size = stage.batch.records if limit.counts_batches else 1
+            pending.append((name, max(_QUEUE_MIN, size, int(limit.per_second * size))))
+    totals: dict[str, int] = {}
     while pending:
         name, records = pending.pop()
-        if records >= (stages[name].queue_records or records + 1):
+        if records >= totals.get(name, records + 1):
             continue
-        stages[name] = replace(stages[name], queue_records=records)
+        totals[name] = records
+        each = 2 * records // max(2, len(pipeline.instances_of(name)))
+        stages[name] = replace(stages[name], queue_records=max(_QUEUE_MIN, each))
         for index, edge in enumerate(edges):
             # Other edges are meant to absorb a backlog without holding up the producer.
             if edge.consumer == name and edge.slow is routes.Slow.BLOCK and edge.condition is None:

@@ -18,6 +18,8 @@ _WINDOW_MS = 500
 """The period over which usage is measured."""
 _CLOCK_SLEW_MS, _CLOCK_JUMP_MS = 2, 5_000
 _HEADROOM = 1.1
+_QUEUE_RECORDS = 1_000
+"""At higher rates than this per second, even a full queue may hold less than a second of records."""
 
 
 class Share:
@@ -112,13 +114,17 @@ class Share:
     def usage(self, waiting: int, now_ms: int) -> Usage:
         """Return the report for the leader, given the permits that queued records need."""
         self.available(now_ms)
-        if (elapsed_ms := now_ms - self._window_ms) >= _WINDOW_MS:
+        if (elapsed_ms := now_ms - self._window_ms) >= max(_WINDOW_MS, self.keep_ms):
             self._used_per_second = 1000 * self._used / elapsed_ms
             self._has_spare = self._expired > (_HEADROOM - 1) / 2 * self._used
             self._window_ms, self._used, self._expired = now_ms, 0, 0
         waiting += self.debt
         is_saturated = waiting > 0 and not self._has_spare
-        # The last permit of a short queue is left out, or an emptied queue would waste the share.
-        demand = waiting - 0.5 if is_saturated else max(0, self._used_per_second - 2) * _HEADROOM
+        # Ask for a little less than empties the queue in a second, which would waste the share.
+        # The less time a full queue covers, the more the recent usage counts.
+        coverage = _QUEUE_RECORDS / max(_QUEUE_RECORDS, self.grant.per_second)
+        demand = max(0, waiting - 0.5) + (1 - coverage) * self._used_per_second
+        if not is_saturated:
+            demand = min(demand, self._used_per_second * _HEADROOM + 0.5)
         pause_ms = max(0, self.requested_until_ms - now_ms)
         return Usage(self.grant.limit, self.grant.slots, demand, is_saturated, pause_ms)

@@ -74,7 +74,10 @@ class StageLimits:
         found = []
         for key, users in self._users.items():
             share = self._shares[key]
-            share.keep_ms = max(throttle.keep_ms for throttle in users)
+            share.keep_ms = max(
+                throttle.keep_ms(bool(one.calls.open and one.calls.queued))
+                for throttle, one in users.items()
+            )
             found.append(share.usage(sum(one.calls.queued for one in users.values()), now_ms))
         return found
 

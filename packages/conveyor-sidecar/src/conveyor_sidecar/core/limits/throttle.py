@@ -51,10 +51,11 @@ class Throttle:
         self._waited_ms: int | None = None
         self._permits = 0
 
-    @property
-    def keep_ms(self) -> int:
-        """How long permits must last so that those issued during one call serve the next."""
-        return KEEP_MS + min(self._took_ms)
+    def keep_ms(self, is_behind: bool) -> int:
+        """Return how long permits last. If records wait for a call to end, so do their permits."""
+        if not is_behind or self._paused_until_ms > self._context.now_ms:
+            return KEEP_MS
+        return KEEP_MS + 2 * min(self._took_ms)
 
     def allowance(self, records_max: int, has_tables: bool) -> int:
         """Return the most records for a call now. With 0, `wake` is called later."""
