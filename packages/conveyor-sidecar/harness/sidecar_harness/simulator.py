@@ -26,6 +26,7 @@ from functools import partial
 from itertools import islice
 
 from sidecar_harness.applications import Applications
+from sidecar_harness.canaries import CANARY_SEEDS, CanaryRouter
 from sidecar_harness.faults import Faults
 from sidecar_harness.ledger import Broken, Ledger
 from sidecar_harness.network import Network
@@ -103,7 +104,9 @@ def _live(plan: Scenario, world: World, ledger: Ledger) -> None:
     names = [f"s{number}" for number in range(plan.sidecars)]
     create = SimLimit(world, ledger).sidecar if plan.seed in LIMITED_SEEDS else SimSidecar
     sidecars = {name: create(name, world, network, ledger) for name in names}
-    router = Router(world, ledger, dict.fromkeys(names, 1))
+    router = (CanaryRouter if plan.seed in CANARY_SEEDS else Router)(
+        world, ledger, dict.fromkeys(names, 1)
+    )
     redriver = Redriver(world, ledger, router, sidecars)
     faults = Faults(world, ledger, network, router, sidecars)
     applications = Applications(world, ledger)
@@ -120,6 +123,8 @@ def _live(plan: Scenario, world: World, ledger: Ledger) -> None:
         sidecar.on_redelivered = redriver.answered
         sidecar.start()
         sidecar.learn()
+    if isinstance(router, CanaryRouter):
+        router.begin(sidecars, faults.publish)
     faults.plan()
     faults.watch()
     end = plan.storm_ms + HEALING_MS
