@@ -22,8 +22,9 @@ async def numbers(resume: int | None) -> AsyncGenerator[tuple[Record, int], None
 
 
 @source(partitions=[f"{region}-{n}" for region in ("eu", "us") for n in range(4)], bounded=True)
-async def regions(partition: str) -> AsyncGenerator[dict, None]:
-    yield {"value": f"{partition[:2]}@{NAME}"}
+async def regions(partition: str, resume: int | None) -> AsyncGenerator[tuple[dict, int], None]:
+    if resume is None:
+        yield {"value": f"{partition[:2]}@{NAME}"}, 1
 
 
 @sink(labels=LABELS)

@@ -13,17 +13,16 @@ def fleet(*sinks: Sink, zone: str = "", **policy: object) -> Fleet:
 @pytest.mark.parametrize(("record_ms", "call_ms"), [(1, 0), (0.2, 0), (0.2, 50)])
 def test_a_slow_instance_does_not_hold_back_the_others(record_ms, call_ms):
     running = fleet(*[Sink(record_ms, call_ms)] * 3, Sink(10 * record_ms, 10 * call_ms))
-    running.run(10)
+    running.run(20)
     best = 3.1 * 1000 / (record_ms + call_ms / 2_000)
     assert sum(running.run(10)) / 10 >= 0.9 * best
 
 
 def test_a_straggler_that_recovers_gets_its_share_back():
-    slow = Sink(2)
+    slow = Sink()
     running = fleet(Sink(0.2), Sink(0.2), slow)
-    running.run(5)
-    slow.record_ms = 0.2
-    running.run(3)
+    for slow.record_ms in (0.2, 2, 0.2):
+        running.run(8)
     assert min(running.run(4)) > 0.8 * 20_000
 
 

@@ -20,10 +20,11 @@ HORIZON_MIN_MS = 20
 _SLOWER = 0.7
 """A straggler has less than this fraction of the fastest lane's throughput."""
 _READ_AHEAD_SHARE = 0.7
+_LATE = 1.5
 _SMOOTHING = 0.3
 _TIMED_MAX = 4_096
-_SUSPENSION_TIMES, _SUSPENSION_MAX_MS = 30, 30_000
-"""A straggler that is late even within its limit is suspended for a multiple of its latency."""
+_SUSPENSION_GROWTH, _SUSPENSION_MAX_MS = 6, 30_000
+"""A straggler that is late even within its limit is suspended, for longer each time."""
 
 
 class LaneMeter(Target):
@@ -41,6 +42,7 @@ class LaneMeter(Target):
     __slots__ = (
         "_in_flight",
         "_resumes_ms",
+        "_suspension_ms",
         "active_ms",
         "floor_ms",
         "lane",
@@ -54,7 +56,7 @@ class LaneMeter(Target):
         self.lane = lane
         self.per_ms = 0.0
         self.active_ms = now_ms
-        self.floor_ms = self.limit = self.late_ms = self._resumes_ms = 0
+        self.floor_ms = self.limit = self.late_ms = self._resumes_ms = self._suspension_ms = 0
         self._in_flight: deque[tuple[int, int, int]] = deque(maxlen=_TIMED_MAX)
         """The sequence of each frame, when it was sent, and the load including it."""
 
@@ -83,8 +85,12 @@ class LaneMeter(Target):
         took_ms = max(1, now_ms - sent_ms)
         self.observe(took_ms, now_ms)
         self.floor_ms = min(took_ms, self.floor_ms or took_ms)
-        if load <= self.limit and took_ms > self.late_ms:
-            self._resumes_ms = now_ms + min(_SUSPENSION_TIMES * took_ms, _SUSPENSION_MAX_MS)
+        if not self.limit:
+            self._suspension_ms = 0
+        elif load <= self.limit and took_ms > self.late_ms and sent_ms >= self._resumes_ms:
+            longer_ms = max(took_ms, _SUSPENSION_GROWTH * self._suspension_ms)
+            self._suspension_ms = min(longer_ms, _SUSPENSION_MAX_MS)
+            self._resumes_ms = now_ms + self._suspension_ms
         self.per_ms += (load / took_ms - self.per_ms) * (_SMOOTHING if self.per_ms else 1)
         if in_flight:
             self.oldest_ms = in_flight[0][1]
@@ -113,5 +119,5 @@ def limit_stragglers(
             one.limit or one.delay_ms(now_ms) > max(horizon_ms, fastest_ms / _SLOWER)
         )
         one.limit = 1 + int(one.per_ms * horizon_ms) if straggles else 0
-        one.late_ms = int(max(2 * read_ahead_ms, 3 * fastest_ms, HORIZON_MIN_MS))
+        one.late_ms = int(_LATE * max(read_ahead_ms, fastest_ms, horizon_ms))
     return fastest if any(one.limit for one in meters) else None
