@@ -1059,6 +1059,9 @@ class CallTally(_message.Message):
     TIMED_CALLS_FIELD_NUMBER: _builtins.int
     LOG_MS_FIELD_NUMBER: _builtins.int
     LOG_RECORDS_FIELD_NUMBER: _builtins.int
+    LOG_MS_SQUARES_FIELD_NUMBER: _builtins.int
+    LOG_RECORDS_SQUARES_FIELD_NUMBER: _builtins.int
+    LOG_PRODUCTS_FIELD_NUMBER: _builtins.int
     calls: _builtins.int
     records: _builtins.int
     failed: _builtins.int
@@ -1067,6 +1070,9 @@ class CallTally(_message.Message):
     timed_calls: _builtins.int
     log_ms: _builtins.float
     log_records: _builtins.float
+    log_ms_squares: _builtins.float
+    log_records_squares: _builtins.float
+    log_products: _builtins.float
     def __init__(
         self,
         *,
@@ -1078,10 +1084,13 @@ class CallTally(_message.Message):
         timed_calls: _builtins.int = ...,
         log_ms: _builtins.float = ...,
         log_records: _builtins.float = ...,
+        log_ms_squares: _builtins.float = ...,
+        log_records_squares: _builtins.float = ...,
+        log_products: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "crashes", b"crashes", "failed", b"failed", "failed_calls", b"failed_calls", "log_ms", b"log_ms", "log_records", b"log_records", "records", b"records", "timed_calls", b"timed_calls"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "crashes", b"crashes", "failed", b"failed", "failed_calls", b"failed_calls", "log_ms", b"log_ms", "log_ms_squares", b"log_ms_squares", "log_products", b"log_products", "log_records", b"log_records", "log_records_squares", b"log_records_squares", "records", b"records", "timed_calls", b"timed_calls"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -295,7 +295,7 @@ class CountersBook:
         """Return a stage's counters since `since_ms`, summed over all sidecars and boots."""
         total = StageCounters(pipeline=pipeline, stage=stage)
         said: list[StageWatermark] = []
-        trouble = -1
+        trouble = -1, False
         past = self._past.get((pipeline, stage))
         if past is not None:
             _add(total, past, _SUMMED)
@@ -306,8 +306,9 @@ class CountersBook:
                 setattr(total, name, max(getattr(total, name), getattr(counters, name)))
             troubled = counters.put_off + counters.unread + counters.letters_refused
             troubled += counters.stalled_ms > counters.oldest_call_ms
-            if counters.last_error and troubled > trouble:
-                total.last_error, trouble = counters.last_error, troubled
+            rank = troubled, counters.dead_lettered > 0
+            if counters.last_error and rank > trouble:
+                total.last_error, trouble = counters.last_error, rank
             if counters.HasField("backlog"):
                 total.backlog = min(total.backlog + counters.backlog, 2**63)
             if counters.HasField("watermark"):
