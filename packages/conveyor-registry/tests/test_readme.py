@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 README = Path(__file__).parent.parent / "README.md"
-GUIDE = (Path(__file__).parents[3] / "docs" / "registry.md").read_text()
+GUIDE = (Path(__file__).parents[3] / "docs" / "registry-library.md").read_text()
 SAMPLES = re.findall(r"```python\n(.*?)```\n(?:\n```text\n(.*?)```)?", GUIDE, re.DOTALL)
 """Each program of the guide, and the output that is printed below it."""
 

@@ -66,7 +66,9 @@ class CooperativeGroups:
 
     async def release(self, key: str, member_id: str, generation: int) -> None:
         """Reassign the partitions that `generation` revoked, unless that generation is stale."""
-        await self._change(key, lambda group: group and releasing(group, member_id, generation))
+        await self._change(
+            key, lambda group: releasing(group, member_id, generation) if group else None
+        )
 
     async def leave(self, key: str, member_id: str) -> bool:
         """Remove a member, and return whether it was one."""

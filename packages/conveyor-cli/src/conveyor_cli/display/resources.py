@@ -124,7 +124,9 @@ def group_row(resource: Any, now: float) -> Sequence[object]:
     """Return the table row for a consumer group."""
     group = resource.group
     return (
-        group.group_id,
+        group.group_id
+        if resource.namespace in ("", "default")
+        else f"{resource.namespace}/{group.group_id}",
         group.service_name,
         group.generation,
         len(group.members),
@@ -139,10 +141,12 @@ def group_data(resource: Any) -> Data:
     return {
         "kind": "Group",
         "id": group.group_id,
+        "namespace": resource.namespace,
         "service": group.service_name,
         "generation": group.generation,
         "topics": list(group.topics),
         "partitions": list(group.partition_names),
+        "offsets": dict(sorted(group.offsets.items())),
         "members": [
             {"id": member.member_id, "partitions": list(member.assigned_partitions)}
             for member in group.members

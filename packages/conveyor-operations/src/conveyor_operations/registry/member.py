@@ -79,9 +79,11 @@ class AsyncMember:
     async def commit(self, offsets: Mapping[str, int]) -> None:
         """Store the offsets at which partitions resume, all of them or none.
 
+        An offset below the committed one is ignored with a warning.
+
         Raises:
             FencedError: The member no longer owns one of the partitions. Call `poll`.
-            RejectedError: An offset is invalid, or is below the committed one.
+            RejectedError: An offset is not an integer from 0 to 2**63 - 1.
             UnavailableError: The commit may or may not have been stored. It is safe to repeat.
         """
         state, wanted = self._state, checked_offsets(offsets)
@@ -117,9 +119,11 @@ class AsyncMember:
                     "for the current assignment"
                 )
             if offset < (known := state.offsets[name] or 0):
-                raise RejectedError(
-                    f"cannot move {where} back from {known} to {offset}; stop the group's members "
-                    "and call reset_offsets()"
+                log.warning(
+                    "%s stays at offset %d; use reset_offsets() to move it back to %d",
+                    where,
+                    known,
+                    offset,
                 )
 
     def _new_membership(self) -> Membership:

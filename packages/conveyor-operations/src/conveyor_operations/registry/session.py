@@ -28,7 +28,7 @@ log = logging.getLogger("conveyor_operations.registry")
 
 
 class FencedError(RejectedError):
-    """The generation is stale, or the member does not own the partition. Nothing was changed."""
+    """The generation is stale, or the member does not own the partition."""
 
 
 class Session:

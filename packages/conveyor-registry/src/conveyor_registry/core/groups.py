@@ -11,23 +11,31 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 
+from pydantic import TypeAdapter, ValidationError
+
 from conveyor_raft.router import RouterCommand
 from conveyor_raft.router.commands import SingleCommand
-from conveyor_raft.router.parts import MemberPartitions
+from conveyor_raft.router.parts import Id, MemberPartitions
 from conveyor_raft.router.records import GroupRecord
 from conveyor_registry.core.assignors import assign
 from conveyor_registry.errors import InvalidRegistration
 from conveyor_registry.model.names import DEFAULT_NAMESPACE
+
+_ID: TypeAdapter[str] = TypeAdapter(Id)
 
 
 def group_key(namespace: str, group_id: str) -> str:
     """Return the key of a group in the replicated state.
 
     Raises:
-        InvalidRegistration: The ID contains the separator, and could name another namespace.
+        InvalidRegistration: The ID is invalid. With a `~`, it could name another namespace.
     """
-    if "~" in group_id:
-        raise InvalidRegistration(f"invalid group ID {group_id!r:.80}: remove the character '~'")
+    try:
+        _ID.validate_python(group_id)
+    except ValidationError:
+        raise InvalidRegistration(
+            f"invalid group ID {group_id!r:.80}; use up to 191 letters, digits and . _ : / @ -"
+        ) from None
     return group_id if namespace in ("", DEFAULT_NAMESPACE) else f"{namespace}~{group_id}"
 
 
