@@ -369,6 +369,8 @@ class EdgeSender:
             tracked.release()
             return
         self._context.budget.bytes += len(tracked.frame.body)
+        if tracked.tried.issuperset(self.lanes):
+            tracked.tried = frozenset({index})
         self._queues[_ANOTHER].append(tracked, now_ms)
         if index in self._stable_lanes and self._outliers.failed(
             index, tracked.frame.count, nack.reason, now_ms
