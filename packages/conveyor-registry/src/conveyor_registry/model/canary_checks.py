@@ -9,7 +9,7 @@ from conveyor_registry.model.service import ServiceDocument
 from conveyor_registry.model.service_kind import ServiceKind
 
 NO_VERSIONS = "a connector or a static endpoint has no versions to choose from; remove the key"
-USE_A_SWITCH = "change `version` without a canary, or use a version switch"
+USE_A_SWITCH = "change `version` without a canary, or use `conveyor switch`"
 
 
 def check_canaries(pipeline: Pipeline) -> Iterator[Problem]:

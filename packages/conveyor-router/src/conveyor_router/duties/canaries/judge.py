@@ -15,7 +15,7 @@ from conveyor_registry.model.canary import CanaryPolicy, format_percent
 from conveyor_sdk.carrier.call_tally import CallTally, TrialTally
 
 DEVIATIONS = 3
-"""The width of the confidence intervals of error rates, in standard deviations."""
+"""The width of the confidence intervals, in standard deviations."""
 FAILED_CALLS_MIN = 3
 """One incident can fail all the records of a call, so a rollback needs several calls."""
 CRASHES_MIN = 3
@@ -132,9 +132,12 @@ def _slowness(policy: CanaryPolicy, canary: CallTally, stable: CallTally) -> str
     if policy.max_latency_ms is not None and canary.record_ms > policy.max_latency_ms:
         return f"{took}; maxLatency is {policy.max_latency_ms} ms"
     # Smaller calls take longer per record and larger ones per call, so neither figure suffices.
+    # A slow canary gets smaller calls, so those are first extrapolated to the stable size.
+    scale = max(1, stable.call_records / canary.call_records) ** canary.growth(DEVIATIONS)
     if (
         stable.timed_calls
-        and canary.call_ms > max(policy.max_slowdown * stable.call_ms, stable.call_ms + NOISE_MS)
+        and canary.call_ms * scale
+        > max(policy.max_slowdown * stable.call_ms, stable.call_ms + NOISE_MS)
         and canary.record_ms > policy.max_slowdown * stable.record_ms
     ):
         limit = f"maxSlowdown is {policy.max_slowdown:g}"
