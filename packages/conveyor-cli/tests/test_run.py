@@ -55,3 +55,14 @@ def test_only_partitions_that_can_continue_are_reopened() -> None:
     single = {"in": ServiceDescription()}
     assert "--replay" in plan_reopening(status, single, earlier, replay=False).error
     assert plan_reopening(status, single, earlier, replay=True).seeks
+
+
+def test_an_open_circuit_breaker_stalls_a_run_although_it_releases_dead_letters() -> None:
+    """Otherwise a broken handler would keep the run alive for days."""
+    status, progress = running(), Progress(10)
+    status.stages[0].policies.add(policy="circuitBreaker", state="open", message="no API key")
+    position = status.positions.add(stage="in", partition="0")
+    for now in range(11):
+        position.ordinal = now
+        progress.observe(status, {"in": ServiceDescription(bounded=True)}, now)
+    assert "no API key" in progress.stall

@@ -125,3 +125,13 @@ def test_a_pushed_source_is_known_though_its_pipeline_rests() -> None:
     assert not is_pushed(status, others)
     status.stages[0].instances.add().instance.capabilities.push = True
     assert is_pushed(status)
+
+
+def test_records_that_a_circuit_breaker_holds_count_as_dead_letters() -> None:
+    """A broken version is rolled back without waiting for the end of the watch."""
+    status = status_of()
+    status.stages[0].policies.add(
+        policy="circuitBreaker", state="open", message="it fails", gauges={"held_records": 3}
+    )
+    assert Trial(status_of(), WATCH_S, 2).verdict(status, 1) == "stage 'out': it fails"
+    assert Trial(status_of(), WATCH_S, 3).verdict(status, 1) is None

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 from conveyor_cli.dev.reopening import offered
 from conveyor_grpc.wire.admin_pb2 import PipelineStatusResponse
+from conveyor_operations.overview.breakers import open_breaker
 from conveyor_operations.overview.why import WAITS_FOR_SECRET, WAITS_FOR_TABLES, is_stuck
 from conveyor_sdk.wire.info_pb2 import ServiceDescription
 
@@ -44,7 +45,9 @@ class Progress:
         is_empty = runs and is_bounded and all(one.no_partitions for one in sources.values())
         is_empty = is_empty and not any(one.ordinal for one in status.positions)
         committed = sum(one.ordinal for one in status.positions)
-        if committed != self._committed:
+        if breaker := open_breaker(status):  # The dead letters that it releases are no progress.
+            self._committed, problem = committed, f"{breaker.problem}; {breaker.remedy}"
+        elif committed != self._committed:
             self._committed, self._failed_s, self._failed_at = committed, 0.0, None
         is_done = phase == "Completed" or is_empty
         self.fails("" if is_done or self.is_stream or not status.summary.enabled else problem, now)

@@ -17,6 +17,7 @@ from conveyor_cli.display.lines import Group, Text
 from conveyor_cli.display.output import console_for_output, table
 from conveyor_cli.errors import shown
 from conveyor_grpc.wire import admin_pb2 as wire
+from conveyor_operations.overview.breakers import open_breaker
 from conveyor_operations.overview.data import rate_of
 from conveyor_operations.overview.figures import count, dead_letters_command
 from conveyor_operations.overview.why import WAITS_FOR_SECRET, WAITS_FOR_TABLES, is_stuck
@@ -179,6 +180,8 @@ def _trouble(status: wire.PipelineStatusResponse) -> str:
     failing = [stage for stage in status.stages if stage.total.last_error]
     worst = max(filter(_suffers, failing), key=_failures, default=None)
     error = "" if worst is None else f"{worst.stage}: {worst.total.last_error}"
+    if breaker := open_breaker(status):
+        error = f"{breaker.problem}; {breaker.remedy}"
     return shown(" ".join((status.summary.reason or error).split()))[:400]
 
 

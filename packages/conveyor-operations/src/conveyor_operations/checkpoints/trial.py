@@ -12,6 +12,7 @@ from conveyor_operations.checkpoints.pause import document_now
 from conveyor_operations.errors import (
     IndeterminateError,
 )
+from conveyor_operations.overview.breakers import open_breaker
 from conveyor_operations.overview.figures import counted
 from conveyor_operations.overview.why import explain
 from conveyor_operations.pipelines.reference import PipelineRef
@@ -51,6 +52,8 @@ class Trial:
         self.has_run = self.has_run or summary.phase not in {"Stopped", "Pending"}
         if (dead := self.since(status, "dead_lettered")) > self._dead_letters_max:
             return f"{counted(dead, 'record was', 'records were')} dead-lettered"
+        if (breaker := open_breaker(status)) and dead + breaker.held > self._dead_letters_max:
+            return breaker.problem
         if summary.phase in {"Completed", "Failed"}:
             return "" if summary.phase == "Completed" else explain(status).sentence
         if (ended := self._ended_in(status)) != self._ended:

@@ -73,3 +73,18 @@ def test_another_process_begins_anew() -> None:
     seen.replaced(1)
     assert seen.may_have(1, (0, 1))
     assert not seen.set_aside
+
+
+def test_each_flap_doubles_the_ejection_until_the_instance_is_stable() -> None:
+    """A late acknowledgement does not cut the ejection short."""
+    seen, now_ms = Outliers(), 0
+    for seconds in (1, 2, 4, 8, 16, 32, 60, 60):
+        assert seen.eject(1, 2, "broken", now_ms)
+        now_ms += 1000 * seconds
+        if seconds > 1:
+            seen.ended(1, 1, now_ms - 1)
+            assert seen.set_aside == {1: "broken (flapping)"}
+        assert (seen.probe(now_ms - 1), seen.probe(now_ms)) == (None, 1)
+        seen.ended(1, 1, now_ms)
+    assert seen.eject(1, 2, "broken", now_ms + 60_000)
+    assert seen.probe(now_ms + 60_000 + PROBE_MIN_MS) == 1

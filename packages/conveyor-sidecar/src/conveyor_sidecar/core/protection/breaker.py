@@ -42,7 +42,7 @@ _SHOWN_WAIT_MS = 1_000
 TAIL_ROWS_MAX = 1_000
 """The most rows that are released together because the input seems to have ended."""
 _REMEDY = (
-    "fix the service, and the stage resumes automatically; if the records are bad, raise `Reject` "
+    "fix the service, and the held records are retried; if the records are bad, raise `Reject` "
     "for them or set `circuitBreaker: {enabled: false}`"
 )
 
@@ -67,18 +67,17 @@ class Breaker:
     def __init__(
         self, context: EngineContext, owner: BreakerOwner, waiting: WaitingRecords
     ) -> None:
-        self.is_watching = False
-        self.outage: Outage | None = None
+        self._evidence, self.outage = context.suspended_breakers.pop(owner.key, (Evidence(0), None))
+        self.is_watching = self.outage is not None or not self._evidence.is_clear
         self._context = context
         self._owner = owner
         self._waiting = waiting
         self._policy: CircuitBreakerPolicy | None = None
-        self._evidence = Evidence(0)
         self._instances = 1
         self._next_probe: Timer | None = None
         self._reason = ""
         self._failed_ms = 0
-        self._counters = {"opened": 0, "failed_probes": 0, "released_records": 0}
+        self._counters = {"opened": int(self.blocks), "failed_probes": 0, "released_records": 0}
 
     @property
     def is_releasing(self) -> bool:
@@ -171,7 +170,9 @@ class Breaker:
         if not self._counters["opened"]:
             return []
         state, impact, message = "closed", Impact.NONE, "the circuit breaker is closed"
-        if blocks := self.blocks and rows > 0:
+        # Its records may be at the producer, on their way to another instance.
+        is_recent = self._context.now_ms - self._failed_ms < 2 * PROBE_MAX_MS
+        if blocks := self.blocks and (rows > 0 or (is_recent and not self._owner.alone)):
             state, impact = "open", Impact.BLOCKS
             message = f"the circuit breaker is open because nearly all records fail: {self._reason}"
         elif self.outage is not None:
