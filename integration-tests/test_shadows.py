@@ -9,8 +9,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from harness import namespaces
 from harness.apps import app
 from harness.deployment import Deployment, deployed
+from harness.pods import ROUTERS, Pods, ready
+
+from conveyor_cli.processes import LocalCluster, wait_until
 
 pytestmark = pytest.mark.asyncio
 
@@ -34,9 +38,14 @@ async def started(directory: Path) -> AsyncIterator[Deployment]:
         yield running
 
 
-async def apply(
-    running: Deployment, name: str, shadow: dict[str, Any], *, gated: bool = False, **stage: str
-) -> None:
+def manifest(
+    name: str,
+    shadow: dict[str, Any],
+    *,
+    gated: bool = False,
+    namespace: str = "default",
+    **stage: str,
+) -> str:
     source = "tables" if stage.get("transform") == "price-tables" else "orders"
     versions = {"version": "1", "shadow": {"version": "2", **shadow}}
     stages = [
@@ -44,8 +53,12 @@ async def apply(
         {"id": "price", "transform": "price", **versions, **stage},
         {"id": "write", "sink": "write", "config": {"file": f"{name}.jsonl"}},
     ]
-    manifest = {"apiVersion": "conveyor/v1", "kind": "Pipeline", "metadata": {"name": name}}
-    assert await running.apply_documents(json.dumps({**manifest, "spec": {"stages": stages}}))
+    body = {"metadata": {"name": name, "namespace": namespace}, "spec": {"stages": stages}}
+    return json.dumps({"apiVersion": "conveyor/v1", "kind": "Pipeline", **body})
+
+
+async def apply(running: Deployment, name: str, shadow: dict[str, Any], **options: Any) -> None:
+    assert await running.apply_documents(manifest(name, shadow, **options))
 
 
 async def compared(running: Deployment, name: str, *options: str) -> tuple[int, dict[str, Any]]:
@@ -138,3 +151,38 @@ async def test_results_survive_a_pause_and_the_loss_of_the_shadows_sidecar(tmp_p
         (tmp_path / "gate").touch()
         code, found = await compared(running, "same", "--min-coverage=90")
         assert (code, found["equal"], found["coverage"]) == (4, 100, 0.5)
+
+
+@pytest.mark.long
+async def test_namespaces_in_a_secured_cluster(tmp_path: Path) -> None:
+    """Version 2 shares the stable version's pod, 3 has its own, and 4 is in another namespace."""
+    if reason := namespaces.why_not():
+        pytest.skip(reason)
+    environment = {"HOME": str(tmp_path), "SHADOW_DIRECTORY": str(tmp_path)}
+    with namespaces.network(4) as hosts, LocalCluster(tmp_path, environment) as cluster:
+        pods = Pods(cluster, hosts)
+
+        async def conveyor(*arguments: str) -> str:
+            return (await pods.conveyor(0, f"{ROUTERS}:50051", *arguments))[1]
+
+        async def tells(words: str, *arguments: str, times: int = 1) -> None:
+            async def told() -> bool:
+                return (await conveyor(*arguments)).count(words) >= times
+
+            await wait_until(told, words, timeout_seconds=60)
+
+        await ready(pods.router(CONVEYOR_INSECURE="false"))
+        await conveyor("login", "--data-dir", f"{tmp_path}/data-1")
+        for pod, team, versions in ((1, "shop", "12"), (2, "shop", "3"), (3, "bank", "4")):
+            token = await conveyor("token", "create", "--sidecar", f"--namespace={team}")
+            pods.sidecar(pod, CONVEYOR_JOIN=token.strip(), NAMESPACE=team)
+            for port, version in enumerate(versions, 50055):
+                pods.start(pod, f"v{version}", app("shadowed_services", version), PORT=str(port))
+        await tells("/stateful", "get", "services", "-n", "shop", times=3)
+        await tells("/stateful", "get", "services", "-n", "bank")
+        for version in "234":
+            shadow = {"version": version, "config": {"bugs": "yes"}}
+            (tmp_path / "p.yaml").write_text(manifest(f"p{version}", shadow, namespace="shop"))
+            await conveyor("apply", "-f", f"{tmp_path}/p.yaml")
+            words = "200: dropped" if version == "4" else "196 equal, 4 different"
+            await tells(words, "compare", f"shop/p{version}/price")
