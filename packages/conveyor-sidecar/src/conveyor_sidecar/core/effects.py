@@ -351,6 +351,16 @@ class InstanceReleased:
 
 
 @dataclass(slots=True)
+class PauseService:
+    """Ask a service to start no further record of an instance's calls in flight."""
+
+    instance: InstanceKey
+    service_id: str
+    duration_ms: int
+    reason: str
+
+
+@dataclass(slots=True)
 class RenewShares:
     """Report to the leader now, because the rate limits in use or their pauses have changed."""
 
@@ -385,6 +395,7 @@ Effect = (
     | PartitionCompleted
     | PartitionReleased
     | InstanceReleased
+    | PauseService
     | RenewShares
     | Drained
 )
