@@ -16,6 +16,7 @@ from sidecar_harness.sidecar import Reporter, SimSidecar
 from sidecar_harness.world import World
 
 LIMITED_SEEDS = range(1_000, 1 << 62, 5)
+_IGNORED = (effects.RenewShares, effects.PauseService)
 
 
 class SimLimit:
@@ -113,4 +114,4 @@ class LimitedSidecar(SimSidecar):
                     raise Broken(f"{self.name} calls {stage} during its pause")
                 if stage in self.limit.stages:
                     self.limit.called(effect.frame.count)
-        super()._perform([one for one in wanted if not isinstance(one, effects.RenewShares)])
+        super()._perform([one for one in wanted if not isinstance(one, _IGNORED)])

@@ -12,6 +12,7 @@ from collections.abc import Container
 from conveyor_sdk.carrier.frame import Frame, write_u32, write_u64
 from conveyor_sidecar.core.effects import CallService, OpenPartition, OpenSource, StoreDeadLetter
 from conveyor_sidecar.core.events import Failure, SourceBatchRead
+from conveyor_sidecar.core.redrive_ids import unwrapped
 from conveyor_sidecar.core.table import CutPlan, TableOutput
 from sidecar_harness.bad_rows import BadRows
 from sidecar_harness.ledger import Broken, Ledger
@@ -137,7 +138,7 @@ class TableLedger(Ledger):
         """Check records that have reached a service or the dead-letter store."""
         for place, name in enumerate(names_of(frame)):
             table, (partition, _) = name.split(">", maxsplit=1)[0], source_place(name)
-            term = frame.origins[frame.origin_indexes[place]].term
+            term = unwrapped(frame.origins[frame.origin_indexes[place]]).term
             for row in rows_of(table):
                 known = self._tables.setdefault((partition, term, row), table)
                 if known != table:

@@ -43,6 +43,7 @@ def effect_table(
         effects.OpenLink: remote.open,
         effects.CallService: call_service,
         effects.CancelCall: local.calls.cancel,
+        effects.PauseService: local.pause,
         effects.OpenSource: local.open_source,
         effects.CloseSource: local.close_source,
         effects.OpenPartition: local.open_partition,

@@ -123,6 +123,10 @@ class Handlers:
             Refusal: The request is invalid.
         """
         service: CalledService = self.find(kind, request.call)
+        pause = self._pause_of(service.name, request.call.pipeline, request.call.stage)
+        if request.call.pause_ms and not size_of(request):
+            pause.extend(request.call.pause_ms / 1000, request.call.pause_reason)
+            return unhandled(request, [])
         attribute_logs_to(request.call)
         # A call without records delivers commit marks, which must not wait for a valid config.
         is_checked = service.config is not None and size_of(request)
@@ -134,7 +138,6 @@ class Handlers:
             request.lineage = context.lineage()
         timeout = request.call.timeout
         timeout_s = timeout.seconds + timeout.nanos / 1e9
-        pause = self._pause_of(service.name, request.call.pipeline, request.call.stage)
         time = CallTime(timeout_s, self.stopping.is_set, size_of(request), pause)
         parts = parts_of(service, request)
         lineages = partial(_lineages, request, context)

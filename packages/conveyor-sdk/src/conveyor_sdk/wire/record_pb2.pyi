@@ -190,6 +190,8 @@ class Call(_message.Message):
     DEAD_LETTER_ROUTES_FIELD_NUMBER: _builtins.int
     TABLE_OUTPUT_FIELD_NUMBER: _builtins.int
     LAST_ATTEMPT_FIELD_NUMBER: _builtins.int
+    PAUSE_MS_FIELD_NUMBER: _builtins.int
+    PAUSE_REASON_FIELD_NUMBER: _builtins.int
     service: _builtins.str
     """The service being called. Respond with UNIMPLEMENTED if the process has no service of this
     name.
@@ -225,6 +227,11 @@ class Call(_message.Message):
     """Sources and transforms: whether to emit tables or rows."""
     last_attempt: _builtins.bool
     """A record that fails with RETRY in this call becomes a dead letter."""
+    pause_ms: _builtins.int
+    """In a call without records, sent only to the Python SDK: another instance has paused the stage,
+    so calls in flight should start no further record for this long.
+    """
+    pause_reason: _builtins.str
     @_builtins.property
     def config(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """The service document's config, overridden by the stage's config."""
@@ -258,10 +265,12 @@ class Call(_message.Message):
         dead_letter_routes: _builtins.bool = ...,
         table_output: _tables_pb2.TableOutput.ValueType = ...,
         last_attempt: _builtins.bool = ...,
+        pause_ms: _builtins.int = ...,
+        pause_reason: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["timeout", b"timeout", "watermark", b"watermark"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_term", b"assignment_term", "attempt", b"attempt", "config", b"config", "database", b"database", "dead_letter_routes", b"dead_letter_routes", "incarnation", b"incarnation", "last_attempt", b"last_attempt", "manifest_stage", b"manifest_stage", "pipeline", b"pipeline", "seeks", b"seeks", "service", b"service", "sidecar", b"sidecar", "stage", b"stage", "table_output", b"table_output", "timeout", b"timeout", "watermark", b"watermark"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_term", b"assignment_term", "attempt", b"attempt", "config", b"config", "database", b"database", "dead_letter_routes", b"dead_letter_routes", "incarnation", b"incarnation", "last_attempt", b"last_attempt", "manifest_stage", b"manifest_stage", "pause_ms", b"pause_ms", "pause_reason", b"pause_reason", "pipeline", b"pipeline", "seeks", b"seeks", "service", b"service", "sidecar", b"sidecar", "stage", b"stage", "table_output", b"table_output", "timeout", b"timeout", "watermark", b"watermark"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

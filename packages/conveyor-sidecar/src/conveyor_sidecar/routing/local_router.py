@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from pathlib import Path
 
 from conveyor_grpc.convert.positions import plan_message
@@ -22,6 +23,7 @@ from conveyor_sidecar.cpu_demand import CpuDemand
 from conveyor_sidecar.discovery.reflection import FoundProcess
 from conveyor_sidecar.routing.client_pool import ClientPool
 from conveyor_sidecar.routing.routing_table import LocalService, RoutingTable
+from conveyor_sidecar.routing.services.pause_notices import send_pause
 from conveyor_sidecar.routing.services.pushed_sources import PushedSources
 from conveyor_sidecar.routing.services.replaced_processes import ReplacedProcesses
 from conveyor_sidecar.routing.services.secrets import Secrets
@@ -55,6 +57,7 @@ class LocalRouter:
         self.secrets = Secrets(secrets_dir, self._secrets_changed)
         self._statics = StaticEndpoints(pool, self.secrets.value)
         self._lines = ServiceConnections(pool, streams)
+        self.pause = partial(send_pause, table, self._lines)
         self._watch = ServiceWatch(
             pool,
             post,

@@ -19,7 +19,7 @@ _WINDOW_MS = 500
 _CLOCK_SLEW_MS, _CLOCK_JUMP_MS = 2, 5_000
 _HEADROOM = 1.1
 _QUEUE_RECORDS = 1_000
-"""At higher rates than this per second, even a full queue may hold less than a second of records."""
+"""Above this rate per second, even a full queue may hold less than a second of records."""
 
 
 class Share:
@@ -41,6 +41,7 @@ class Share:
         """The leader's clock minus the engine's."""
         self._slot = 0
         """The latest slot that has been counted."""
+        self._next_slot = 0
         self._slot_ms, self._slot_permits = 1.0, 0
         self._permits: deque[tuple[float, int]] = deque()
         """The time and number of the unused permits of each slot, oldest first."""
@@ -64,7 +65,7 @@ class Share:
             self._offset_ms, self._slot = offset_ms, int(clock_ms / self._slot_ms)
         # The response with the least delay has the largest offset.
         self._offset_ms = max(offset_ms, self._offset_ms - _CLOCK_SLEW_MS)
-        self.grant = grant
+        self.grant, self._next_slot = grant, 0
         if grant.pause_ms:
             self.paused_until_ms = max(self.paused_until_ms, now_ms + grant.pause_ms)
 
@@ -106,10 +107,10 @@ class Share:
         """Return when the share's next slot starts, or None if it has no slots."""
         if not self.grant.slots:
             return None
-        number = self._slot + 1
-        while not owns(self.grant.slots, number):
-            number += 1
-        return int(number * self._slot_ms) + 1 - self._offset_ms
+        self._next_slot = max(self._next_slot, self._slot + 1)
+        while not owns(self.grant.slots, self._next_slot):
+            self._next_slot += 1
+        return int(self._next_slot * self._slot_ms) + 1 - self._offset_ms
 
     def usage(self, waiting: int, now_ms: int) -> Usage:
         """Return the report for the leader, given the permits that queued records need."""

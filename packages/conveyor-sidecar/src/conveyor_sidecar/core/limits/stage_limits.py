@@ -12,7 +12,7 @@ from functools import partial
 
 from conveyor_registry.model.rate_shares import Usage
 from conveyor_sidecar.core.context import FORMER_MAX, EngineContext
-from conveyor_sidecar.core.effects import RenewShares
+from conveyor_sidecar.core.effects import PauseService, RenewShares
 from conveyor_sidecar.core.events import CallFinished, SharesGranted
 from conveyor_sidecar.core.lanes.lane_acceptor import LaneAcceptor
 from conveyor_sidecar.core.lanes.links import Links
@@ -141,6 +141,9 @@ class StageLimits:
             return False
         self._pauses[stage] = Pause(until_ms, reason)
         self.update()
+        for key, runner in self._runners.items():
+            if key[:2] == stage and runner.calls.open:
+                self._context.emit(PauseService(key, runner.service_id, duration_ms, reason))
         return True
 
     def _wake(self, key: InstanceKey) -> None:

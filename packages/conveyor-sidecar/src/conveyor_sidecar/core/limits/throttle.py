@@ -91,7 +91,9 @@ class Throttle:
         """Return the permits of a lookup's records that did not reach the service."""
         if self.share is not None and self.stage.rate_limit is not None:
             permits = cached // records if self.stage.rate_limit.counts_batches else cached
-            self.share.add(permits, self._context.now_ms)
+            # A refund renews its permits, so without a bound, hits would save up a burst of misses.
+            permits_max = max(1, int(self.share.per_second * KEEP_MS / 1000))
+            self.share.add(min(permits, permits_max), self._context.now_ms)
 
     def reach(self, wanted: int, calls: int) -> int:
         """Reduce the number of records that the instance queues to what a limit lets through."""
