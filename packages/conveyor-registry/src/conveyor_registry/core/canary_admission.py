@@ -38,6 +38,8 @@ def canary_objection(
     model = next(iter(stable), None)
     if model is None:
         return "the stage has no stable instance to return failed records to"
+    if canary.version == model.version:  # Its service document was changed after the apply.
+        return "a connector or a static endpoint has no versions to choose from"
     if _keeps_state(canary) or _keeps_state(model):
         return "the stage keeps state, which a rollback could not restore"
     if traits := [one for one in _SHARED_TRAITS if getattr(canary, one) != getattr(model, one)]:

@@ -32,7 +32,9 @@ Percent = Annotated[
 """A fraction from 0 to 1, written as a percentage in a document."""
 
 ServiceVersion = Annotated[
-    str, Field(max_length=256), WithJsonSchema({"type": "string", "maxLength": 256})
+    str,
+    Field(max_length=256),
+    WithJsonSchema({"type": ["string", "number", "boolean"], "maxLength": 256}),
 ]
 """The version that a service reports. The empty string selects services that report none."""
 
