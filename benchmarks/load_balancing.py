@@ -15,7 +15,7 @@ import os
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 from consensus import rows
@@ -40,9 +40,10 @@ spec:
 
 
 @source
-def numbers() -> Iterator[int]:
+async def numbers(resume: int | None) -> AsyncIterator[tuple[int, int]]:
     """Emit records as fast as they are accepted."""
-    yield from itertools.count()
+    for number in itertools.count(resume or 0):
+        yield number, number + 1
 
 
 @sink(concurrency=1)

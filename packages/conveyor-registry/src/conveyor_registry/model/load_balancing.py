@@ -16,7 +16,7 @@ WEIGHT_MAX = 1_000_000
 Zone = Annotated[
     str,
     Field(min_length=1, max_length=63),
-    WithJsonSchema({"type": ["string", "number"], "minLength": 1, "maxLength": 63}),
+    WithJsonSchema({"type": ["string", "number", "boolean"], "minLength": 1, "maxLength": 63}),
 ]
 """The name of a zone. A number does not need quotes."""
 

@@ -233,7 +233,7 @@ class LaneBalancer:
 def least_loaded(lanes: Iterable[LaneProducer]) -> LaneProducer | None:
     """Return the lane with the fewest outstanding bytes, or None if no lane may send.
 
-    Ties go to a local lane, and then to the lane that has sent the fewest records.
+    Ties go to a local lane, and then to the least recently used one.
     """
     best: LaneProducer | None = None
     for lane in lanes:
@@ -242,5 +242,5 @@ def least_loaded(lanes: Iterable[LaneProducer]) -> LaneProducer | None:
     return best
 
 
-def _load(lane: LaneProducer) -> tuple[int, bool, int]:
-    return lane.outstanding_bytes, not lane.local, lane.sent_records
+def _load(lane: LaneProducer) -> tuple[int, bool, int, int]:
+    return lane.outstanding_bytes, not lane.local, lane.sent_ms, lane.sent_records
