@@ -84,6 +84,8 @@ from .status import (
 from .storage.base import LogStorage
 from .storage.memory import MemoryLogStorage
 from .storage.sqlite import SQLiteLogStorage
+from .sync.node import SyncRaftNode
+from .sync.shared_node import SharedRaftNode
 from .transport.base import RaftTransport
 from .transport.grpc import GrpcTransport
 from .transport.memory import MemoryNetwork, MemoryTransport
@@ -167,10 +169,12 @@ __all__ = [
     "SQLiteLogStorage",
     "SessionExpired",
     "SessionToken",
+    "SharedRaftNode",
     "ShuttingDown",
     "Standing",
     "StateMachine",
     "StorageError",
+    "SyncRaftNode",
     "Term",
     "TlsConfig",
     "TlsError",

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 
-class LoopClosed(RuntimeError):
+class LoopClosed(RuntimeError):  # noqa: N818 - named like the errors of this package
     """The loop was closed before the call, which therefore did not start."""
 
 
@@ -39,7 +39,9 @@ class LoopThread:
 
         def main() -> None:
             try:
-                asyncio.run(serve())
+                # The application's event loop policy, such as uvloop's, does not apply here.
+                with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+                    runner.run(serve())
             except OSError as error:  # A new loop needs file descriptors.
                 started.set_exception(error)
 

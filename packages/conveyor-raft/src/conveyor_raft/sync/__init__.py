@@ -1,0 +1,1 @@
+"""Nodes for synchronous programs and for web servers with several workers."""
