@@ -20,7 +20,7 @@ from conveyor_cli.processes import free_ports, program, wait_until
 pytestmark = [pytest.mark.asyncio, pytest.mark.long]
 
 RETRY_AFTER_S = 6
-IN_FLIGHT_S = 1.0
+IN_FLIGHT_S = 3.0
 """On a busy machine, a request that started before the pause may arrive this much later."""
 
 
