@@ -47,6 +47,12 @@ STAGES = [
         "id": "b",
         "lookup": "b",
         "parallelism": 2,
+        "loadBalancing": {
+            "strategy": "latency",
+            "preferOwnZone": True,
+            "zones": ["a"],
+            "partitionZones": {"p": "a"},
+        },
         "abandonDatabase": "db-0f",
         "retry": {"attempts": 5, "backoff": "1s", "max": "1h", "jitter": 0.2},
         "circuitBreaker": {"enabled": True, "failures": 5, "hold": "1m"},
