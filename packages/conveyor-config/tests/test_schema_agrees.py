@@ -62,6 +62,8 @@ STAGES = [
         "timeout": "30s",
         "batch": {"bytes": "1KiB", "linger": "5ms"},
         "cache": "60s",
+        "rateLimit": "40/s",
+        "rateLimitGroup": "api",
         "miss": "pass",
         "version": "v1",
         "canary": {
@@ -127,7 +129,9 @@ VALUES = """
 30s 30S 1.5h 0.5ms 1.0s 30 '30' 30_s '_30s_' 1KiB 1kib 0.5B -1 0 1.5 true 'true' yes ~ [] [1]
 {} {a:_b} {a:_} {-:_b} Abc a.b:80 PASS retry '' 9999999999999999999 0.1234567s
 """
-UNTOLD = re.compile(r"too (large|small)|not a whole number of|cannot belong to another namespace")
+UNTOLD = re.compile(
+    r"group.s rate|too (large|small)|not a whole number of|cannot belong to another namespace"
+)
 """Errors that the schema cannot express: unit ranges, and a Namespace inside another."""
 DOUBTED = "true"
 """A valid name that an editor reads as a boolean."""
