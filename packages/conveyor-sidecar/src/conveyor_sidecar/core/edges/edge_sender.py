@@ -102,6 +102,8 @@ class EdgeSender:
         self.balancer = LaneBalancer(context, owner)
         self._context = context
         self.slow_start: SlowStart | None = None
+        self.attempts = 1
+        """The number of attempts that the consumer stage gives a record."""
         self._carrier = carrier
         self._owner = owner
         self._version = version
@@ -584,6 +586,9 @@ class EdgeSender:
         waits = self.ordered
         ready = {n: one for n, one in lanes.items() if one.ready or (waits and not one.expired)}
         usable = {n: lane for n, lane in ready.items() if self._outliers.may_have(n, ready)}
+        is_held = not self.ordered and tracked.frame.attempt >= self.attempts
+        if is_held and tracked.tried.issuperset(usable):
+            usable = ready  # An ejected instance may know that these records are bad.
         chosen = [number for number in usable if number not in tracked.tried] or usable
         return self.balancer.choose(
             [usable[number] for number in chosen if number not in self._recalls]

@@ -111,6 +111,7 @@ class OutEdges:
                     overflow=overflow,
                 )
             sender.edge = edge
+            sender.attempts = pipeline.stages[edge.consumer].retry.attempts
             sender.go_on_in(pipeline.version)
             sender.balancer.update(pipeline, edge, self._owner.key)
             sender.update(
