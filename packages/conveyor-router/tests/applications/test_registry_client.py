@@ -139,6 +139,7 @@ async def test_bad_arguments_create_nothing(registry, router):
         (registry.join("etl", 1, lease=0), "lease must be from 1"),
         (registry.join("shop~etl", 1), "invalid group ID"),
         (registry.join("e t l", 1), "invalid group ID"),
+        (registry.register("my app", "127.0.0.1:1"), "invalid service name"),
         (registry.register("prices", "http://127.0.0.1:1"), "host:port"),
         (registry.register("prices", "127.0.0.1:1", labels={"weight": 2}), "must be strings"),
     ]:

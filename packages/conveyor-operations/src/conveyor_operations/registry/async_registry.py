@@ -8,6 +8,8 @@ import socket
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from typing import Self
 
+from pydantic import TypeAdapter, ValidationError
+
 from conveyor_grpc.channel import split_endpoints
 from conveyor_grpc.convert.groups import GroupDescription, group_description
 from conveyor_grpc.convert.registered_services import registered_service
@@ -22,7 +24,7 @@ from conveyor_operations.registry.discovery import Discovery, ServiceChanges, wa
 from conveyor_operations.registry.member import AsyncMember, checked_offsets
 from conveyor_operations.registry.registration import AsyncRegistration
 from conveyor_operations.registry.session import Session, milliseconds
-from conveyor_raft.router.parts import PARTITIONS_MAX
+from conveyor_raft.router.parts import PARTITIONS_MAX, Name
 from conveyor_registry import RegisteredService, ServiceType
 from conveyor_sdk.wire.info_pb2 import ServiceDescription
 
@@ -93,6 +95,12 @@ class AsyncRegistry:
                 `NAME.NAMESPACE@ENDPOINT`, so a restarted instance replaces its old entry.
             service_type: The kind that listings show.
         """
+        try:
+            TypeAdapter(Name).validate_python(name)
+        except ValidationError:
+            raise RejectedError(
+                f"invalid service name {name!r:.80}; use up to 63 letters, digits and . _ -"
+            ) from None
         namespace = self._session.namespace
         request = registry_pb2.RegisterRequest(
             service_id=service_id or f"{name}.{namespace}@{re.sub(r'[][]', '', endpoint)}",
