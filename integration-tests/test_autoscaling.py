@@ -56,6 +56,7 @@ async def test_only_real_overload_changes_the_desired_replicas(tmp_path: Path) -
         added = cluster.add_service("out-2", app("policy_services"), sink)
         for process in (*added, *cluster.add_service("in-2", app("endless_source"))):
             process.start()
+        await running.wait_for_services(4)
         await running.tells("at its maximum of 2 replicas", "why", "p")
         await running.tells("frozen; 1 partition would move", "why", "p")
 
