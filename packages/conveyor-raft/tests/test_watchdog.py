@@ -253,8 +253,8 @@ async def test_the_witness_ends_with_its_node() -> None:
     """The tracer's thread ends with its context."""
     with LoopStallTracer(0.01) as witness:
         assert witness._thread.is_alive()
-        wait_until(lambda: bool(witness._seen))
-        assert "wait_until" in witness.beat()
+        # On a busy machine, the first stall can be the start of the tracer's own thread.
+        wait_until(lambda: bool(witness._seen) and "wait_until" in witness.beat())
     witness._thread.join(10)
     assert not witness._thread.is_alive()
 

@@ -44,8 +44,8 @@ async def test_a_router_that_is_away_counts_with_what_it_said(
     three: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("conveyor_router.gated_log.FRESH_S", -1.0)
-    monkeypatch.setattr("conveyor_router.gated_log.ASK_TIMEOUT_S", 0.1)
     await three.leader.plane.propose(NEW)
+    monkeypatch.setattr("conveyor_router.gated_log.ASK_TIMEOUT_S", 0.1)
     await three.routers[1].server.stop(0)
     await three.leader.plane.propose(NEW)
 

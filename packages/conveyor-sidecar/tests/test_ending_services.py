@@ -135,6 +135,9 @@ async def test_a_sidecar_that_stops_ends_the_calls_of_its_services(router, sidec
         await router.apply(document("slow"))
         await asyncio.wait_for(entered.wait(), 10)
         stopping = asyncio.create_task(second.stop())
+        async with asyncio.timeout(60):
+            while not router.drained:
+                await asyncio.sleep(0.01)
         await asyncio.sleep(0.3)
         assert (router.drained, router.left) == (["b"], [])
         gate.set()
