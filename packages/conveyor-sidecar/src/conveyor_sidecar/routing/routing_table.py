@@ -246,23 +246,31 @@ def _part(
     letters = pipeline.spec.dead_letters
     return Part(
         entry=_bytes_of(entry),
-        pipeline=with_rate_limits(
-            pipeline,
-            routes.Pipeline(
-                name=entry.pipeline,
-                version=entry.version,
-                stages=stages,
-                edges=tuple(_edge(edge, records) for edge in pipeline.edges),
-                instances=tuple(_instance(item) for item in entry.instances),
-                partitions=_partitions(entry, sidecar_id),
-                is_exactly_once=pipeline.delivery is model.Delivery.EXACTLY_ONCE,
-                incarnation=entry.incarnation,
-            ),
-        ),
+        pipeline=_pipeline(entry, sidecar_id, pipeline, stages, records),
         services=_local_services(entry, sidecar_id, pipeline, documents, before),
         stages=facts,
         dead_letters=DeadLetterLimits(letters.bytes, letters.keep_ms),
     )
+
+
+def _pipeline(
+    entry: table_pb2.TablePipeline,
+    sidecar_id: str,
+    pipeline: model.Pipeline,
+    stages: dict[str, routes.Stage],
+    records: RecordInspector,
+) -> routes.Pipeline:
+    built = routes.Pipeline(
+        name=entry.pipeline,
+        version=entry.version,
+        stages=stages,
+        edges=tuple(_edge(edge, records) for edge in pipeline.edges),
+        instances=tuple(_instance(item) for item in entry.instances),
+        partitions=_partitions(entry, sidecar_id),
+        is_exactly_once=pipeline.delivery is model.Delivery.EXACTLY_ONCE,
+        incarnation=entry.incarnation,
+    )
+    return with_rate_limits(pipeline, built)
 
 
 def _local_services(
