@@ -177,7 +177,9 @@ class Ledger:
         minded = is_large(name) or fate(self.scenario.stages[stage], name) is not Fate.FINE
         slow = Slow.DEAD_LETTER in self.scenario.slow.values()
         plan = self.scenario
-        broken = stage == plan.broken and (plan.flapping_ms or plan.faults != {BROKEN})
+        broken = stage == plan.broken and (
+            plan.flapping_ms or plan.has_outage or plan.faults != {BROKEN}
+        )
         if not (minded or slow or broken or self.scenario.faults & _BREAKDOWNS):
             raise Broken(f"{stage} gives {name} up, and nothing is wrong with it")
         self.is_poison += is_poison
@@ -227,7 +229,7 @@ class Ledger:
         """A producer has ejected an instance."""
         plan = self.scenario
         healthy = (stage, instance) != (plan.broken, 0) and not plan.faults & _BREAKDOWNS
-        if healthy and plan.is_ordered(stage):
+        if healthy and plan.is_ordered(stage) and not plan.has_outage:
             raise Broken(f"instance {instance} of {stage} is healthy, and was ejected")
 
     def passes(self, stage: str, watermark_us: int) -> None:

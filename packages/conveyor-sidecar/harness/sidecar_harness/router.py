@@ -29,6 +29,7 @@ from conveyor_sidecar.core.table import (
     pushed_partition,
 )
 from sidecar_harness.ledger import Broken, Ledger
+from sidecar_harness.protection import protected
 from sidecar_harness.records import DISORDER_MS, names_of, takes
 from sidecar_harness.scenario import Scenario
 from sidecar_harness.services import ADVANCED, position_index, position_of
@@ -379,6 +380,7 @@ class Router:
             records=2 * self._scenario.frame_records, bytes=4 * self._scenario.frame_bytes
         )
         made = Stage(name, StageKind(stage.kind), policy, batch, timeout_ms=300)
+        made = protected(made, self._scenario.seed, self._version)
         spills = Slow.SPILL in self._scenario.slow.values()
         return changed(
             made,

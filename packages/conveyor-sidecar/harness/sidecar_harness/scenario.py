@@ -120,8 +120,15 @@ class Scenario:
         zones = chance.choice((None, None, ("a",), ("unknown",)))
         return LoadBalancing(strategy=chance.choice([None, *strategies]), zones=zones)
 
+    @property
+    def has_outage(self) -> bool:
+        """Whether all instances of the `broken` stage fail for a while, and not only the first."""
+        return bool(self.broken) and self.seed % 3 == 0
+
     def is_broken(self, stage: str, instance: int, now_ms: int) -> bool:
         """Whether an instance fails for every record at this time."""
+        if self.has_outage and stage == self.broken and now_ms < self.storm_ms // 2:
+            return True
         works = self.flapping_ms and now_ms // self.flapping_ms % 2
         return (stage, instance) == (self.broken, 0) and now_ms < self.storm_ms and not works
 
