@@ -124,18 +124,15 @@ def decode(data: Received) -> core.LaneMessage:
     if parsed.watermarks:
         message.watermarks = [_watermark(item) for item in parsed.watermarks]
     if parsed.pauses:
-        message.pauses = tuple(
-            core.LanePause(
-                one.lane,
-                min(one.duration_ms, _PAUSE_MAX_MS),
-                one.reason[:_REASON_CHARACTERS_MAX],
-                one.is_relayed,
-            )
-            for one in parsed.pauses
-        )
+        message.pauses = tuple(map(_pause, parsed.pauses))
     if parsed.ends:
         message.ends = [core.End(e.lane, e.last_sequence, e.reason) for e in parsed.ends]
     return message
+
+
+def _pause(item: wire.LanePause) -> core.LanePause:
+    reason = item.reason[:_REASON_CHARACTERS_MAX]
+    return core.LanePause(item.lane, min(item.duration_ms, _PAUSE_MAX_MS), reason, item.is_relayed)
 
 
 def _control(message: core.LaneMessage) -> wire.LaneMessage:

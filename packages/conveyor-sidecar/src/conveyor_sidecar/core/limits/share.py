@@ -121,7 +121,7 @@ class Share:
             self._window_ms, self._used, self._expired = now_ms, 0, 0
         waiting += self.debt
         is_saturated = waiting > 0 and not self._has_spare
-        # Ask for a little less than empties the queue in a second, which would waste the share.
+        # Ask for almost enough to empty the queue in a second; an empty queue wastes its share.
         # The less time a full queue covers, the more the recent usage counts.
         coverage = _QUEUE_RECORDS / max(_QUEUE_RECORDS, self.grant.per_second)
         demand = max(0, waiting - 0.5) + (1 - coverage) * self._used_per_second
