@@ -81,7 +81,9 @@ class FailingSinks:
     def states(self, policy: str = "circuitBreaker") -> set[str]:
         """Return the states that the instances report for a policy."""
         stages = [
-            one for engine in self._engines.values() for one in engine.statistics().open.values()
+            one
+            for engine in self._engines.values()
+            for one in engine.statistics(self._world.now_ms).open.values()
         ]
         return {one.state for stage in stages for one in stage.policies if one.policy == policy}
 

@@ -43,7 +43,7 @@ def recovers(sinks: FailingSinks, dead_max: int = 10) -> None:
 
 
 @SHAPES
-@pytest.mark.parametrize("how", ["record", "batch", "error"])
+@pytest.mark.parametrize("how", ["record", "batch", pytest.param("error", marks=pytest.mark.long)])
 def test_an_outage_stops_the_stage_until_a_probe_succeeds(
     instances: int, keys: int, how: str
 ) -> None:

@@ -17,7 +17,7 @@ def test_the_share_of_a_new_instance_grows() -> None:
     assert sinks.states("slowStart") == {"warming"}
     shares = [share_of_second(sinks, 10) for _ in range(4)]
     assert 0 < shares[0] < 0.15 < shares[1] < shares[2], shares
-    assert shares[3] > 0.45, shares
+    assert 0.4 < shares[3] < 0.6, shares
     assert sinks.states("slowStart") == {"warm"}
     sinks.check_complete()
 
