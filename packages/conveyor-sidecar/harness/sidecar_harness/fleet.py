@@ -50,7 +50,7 @@ class Fleet:
         names = [SOURCE, *self._sinks]
         self.engines = {one: Engine(EngineOptions(one, one), Random(0)) for one in names}
         self._now_ms = self._stream = self._credit = self._read = 0
-        self._due: list[tuple[int, int, Callable[[], None]]] = []
+        self._due: list[tuple[int, int, partial[None]]] = []
         self._order = itertools.count()
         self._peers: dict[str, str] = {}
         self._written: Counter[str] = Counter()
