@@ -72,6 +72,22 @@ groups:
       conveyor: NAMESPACE/RELEASE
     annotations:
       summary: Records became dead letters. Run conveyor dlq ls PIPELINE.
+  - alert: ConveyorPolicyBlocks
+    expr: max by (pipeline, stage, policy) (conveyor_router_policy_impact{conveyor="NAMESPACE/RELEASE"}) == 3
+    for: 2m
+    labels:
+      severity: warning
+      conveyor: NAMESPACE/RELEASE
+    annotations:
+      summary: A policy, such as an open circuit breaker, has stopped a stage. Run conveyor why PIPELINE.
+  - alert: ConveyorPolicyWarning
+    expr: max by (pipeline, stage, policy) (conveyor_router_policy_impact{conveyor="NAMESPACE/RELEASE"} == 1)
+    for: 15m
+    labels:
+      severity: warning
+      conveyor: NAMESPACE/RELEASE
+    annotations:
+      summary: A policy, such as a canary that was rolled back, needs attention. Run conveyor why PIPELINE.
   - alert: ConveyorBehind
     expr: time() - min by (pipeline, stage) (conveyor_stage_watermark_seconds{conveyor="NAMESPACE/RELEASE"}) > 900
     for: 5m

@@ -95,6 +95,86 @@ spec:
                         with a static `endpoint`.
                       minimum: 1
                       maximum: 1024
+                    loadBalancing:
+                      type: object
+                      description: How records, keys or source partitions are divided among the instances.
+                      properties:
+                        strategy:
+                          type: string
+                          description: '`least-loaded`, `weighted` or `latency` for unordered edges into the stage, or `consistent-hash`
+                            for ordered ones. By default, unordered records follow the weights as far as the instances keep
+                            up, and keys are divided evenly.'
+                          enum:
+                          - least-loaded
+                          - weighted
+                          - latency
+                          - consistent-hash
+                        preferOwnZone:
+                          type: boolean
+                          description: Whether unordered edges into the stage send to instances in the sender's zone while
+                            those keep up. Defaults to true.
+                        zones:
+                          type: array
+                          description: The zones that get the stage's work. Instances in other zones are a fallback.
+                          maxItems: 64
+                          minItems: 1
+                          items:
+                            x-kubernetes-preserve-unknown-fields: true
+                        partitionZones:
+                          type: object
+                          description: For sources, the zone that should read each partition, by its name or a pattern such
+                            as `eu-*`. The longest matching pattern applies, and overrides `zones`.
+                          maxProperties: 64
+                          additionalProperties:
+                            x-kubernetes-preserve-unknown-fields: true
+                    version:
+                      x-kubernetes-preserve-unknown-fields: true
+                    canary:
+                      type: object
+                      description: Send a share of the records to another version of the service, and promote it or roll it
+                        back by its error rate and latency. Requires `version`.
+                      properties:
+                        version:
+                          x-kubernetes-preserve-unknown-fields: true
+                        share:
+                          type: string
+                          description: 'Share of the records that the canary receives. On an ordered edge, the share of the
+                            keys or partitions. Default: 10%.'
+                          pattern: ^(100(\.0{1,3})?|[0-9]{1,2}(\.[0-9]{1,3})?) ?%$
+                        duration:
+                          type: string
+                          description: 'How long the canary must run before it passes. It can be rolled back at any time.
+                            Range: 1s to 7d. Default: 5m.'
+                          pattern: ^\s*([0-9]{1,15}(\.0{1,6})?ms|[0-9]{1,15}(\.[0-9]{1,6})?(s|m|h|d))\s*$
+                        minRecords:
+                          type: integer
+                          description: 'Number of records that the canary must process before it passes. Default: 100.'
+                          minimum: 1
+                          maximum: 1000000000
+                        maxErrorIncrease:
+                          type: string
+                          description: 'Percentage points by which the canary''s error rate may exceed the stable version''s.
+                            Default: 1%.'
+                          pattern: ^(100(\.0{1,3})?|[0-9]{1,2}(\.[0-9]{1,3})?) ?%$
+                        maxSlowdown:
+                          type: number
+                          description: 'Factor by which the canary may be slower than the stable version. Default: 2.0.'
+                          minimum: 1
+                          maximum: 1000
+                        maxLatency:
+                          type: string
+                          description: 'Limit on the canary''s typical time per record, regardless of the stable version''s.
+                            Range: 1ms to 10m.'
+                          pattern: ^\s*([0-9]{1,15}(\.0{1,6})?ms|[0-9]{1,15}(\.[0-9]{1,6})?(s|m|h|d))\s*$
+                        promotion:
+                          type: string
+                          description: 'With `automatic`, a canary that passes receives all records. With `manual`, it keeps
+                            its share until you change the stage''s `version`. Default: automatic.'
+                          enum:
+                          - automatic
+                          - manual
+                      required:
+                      - version
                     match:
                       type: object
                       description: For connectors, the hosts that may run the stage. Its labels override those of the service
@@ -133,6 +213,49 @@ spec:
                             that failed together are not all retried together. Default: 0.2.'
                           minimum: 0
                           maximum: 1
+                    circuitBreaker:
+                      type: object
+                      description: Stops the stage and holds its records while nearly all of them fail. Enabled by default.
+                      properties:
+                        enabled:
+                          type: boolean
+                          description: 'If false, every record that runs out of attempts is dead-lettered, even during an
+                            outage. Default: true.'
+                        failures:
+                          type: integer
+                          description: 'Number of consecutive records that may run out of attempts without opening the breaker.
+                            Default: 10.'
+                          minimum: 1
+                          maximum: 100000
+                        hold:
+                          type: string
+                          description: 'Interval at which an open breaker dead-letters some records, in case the records are
+                            at fault and not the service. Range: 1s to 366d. Default: 1m.'
+                          pattern: ^\s*([0-9]{1,15}(\.0{1,6})?ms|[0-9]{1,15}(\.[0-9]{1,6})?(s|m|h|d))\s*$
+                    retryBudget:
+                      type: object
+                      description: Limits retries to a fraction of the successful records. If unset, only `retry` applies.
+                      properties:
+                        ratio:
+                          type: number
+                          description: 'Retries that each successful record earns. Default: 0.2.'
+                          minimum: 0
+                          maximum: 100
+                        minPerSecond:
+                          type: integer
+                          description: 'Retries per second that are allowed in addition, even if no record succeeds. Default:
+                            10.'
+                          minimum: 1
+                          maximum: 1000000
+                    slowStart:
+                      type: object
+                      description: Gives a new or recovered instance a reduced share of the records at first.
+                      properties:
+                        window:
+                          type: string
+                          description: 'Time in which the instance''s share grows from a tenth to its full size. Range: 1s
+                            to 1h. Default: 30s.'
+                          pattern: ^\s*([0-9]{1,15}(\.0{1,6})?ms|[0-9]{1,15}(\.[0-9]{1,6})?(s|m|h|d))\s*$
                     config:
                       type: object
                       description: String settings passed to the service with every call (`ctx.config` in Python), or a connector's
@@ -167,6 +290,36 @@ spec:
                           description: 'Accepted but ignored. The sidecar decides automatically how long to wait for a batch
                             to fill. Range: 0ms to 60s.'
                           pattern: ^\s*([0-9]{1,15}(\.0{1,6})?ms|[0-9]{1,15}(\.[0-9]{1,6})?(s|m|h|d))\s*$
+                    rateLimit:
+                      type: string
+                      description: Maximum rate at which all instances together receive records, including retries, such as
+                        `40/s` or `100/15m`; `10 batches/s` counts batches instead. Not allowed in sources.
+                      pattern: ^([0-9]{1,9})( records?| batch| batches)?/([1-9][0-9]{0,4})?(s|m|min|h|d)$
+                    rateLimitGroup:
+                      type: string
+                      description: Name under which stages of any pipeline in the namespace share one `rateLimit`. If their
+                        rates differ, the lowest applies.
+                      pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
+                    shadow:
+                      type: object
+                      description: For stateless transforms, another version that receives copies of the records, for `conveyor
+                        compare`. Requires `version`.
+                      properties:
+                        version:
+                          x-kubernetes-preserve-unknown-fields: true
+                        share:
+                          type: string
+                          description: 'Share of the records to copy. Copies that the shadow cannot keep up with are dropped.
+                            Default: 100%.'
+                          pattern: ^(100(\.0{1,3})?|[0-9]{1,2}(\.[0-9]{1,3})?) ?%$
+                        config:
+                          type: object
+                          description: String settings for the shadow only, which override the stage's `config` key by key.
+                          maxProperties: 256
+                          additionalProperties:
+                            x-kubernetes-preserve-unknown-fields: true
+                      required:
+                      - version
                     cache:
                       type: string
                       description: 'For lookups, how long a result is reused for later records with the same key. If unset,
@@ -195,6 +348,67 @@ spec:
                           description: 'Time without records after which a partition is idle and no longer holds back the
                             watermark. The partition counts again from its next record. Range: 1s to 366d. Default: 1m.'
                           pattern: ^\s*([0-9]{1,15}(\.0{1,6})?ms|[0-9]{1,15}(\.[0-9]{1,6})?(s|m|h|d))\s*$
+                    autoscale:
+                      type: object
+                      description: Publish the number of replicas that the stage needs, for KEDA or another autoscaler. Not
+                        allowed in sources.
+                      properties:
+                        min:
+                          type: integer
+                          description: 'Minimum number of replicas. Default: 1.'
+                          minimum: 1
+                          maximum: 1024
+                        max:
+                          type: integer
+                          description: Maximum number of replicas. The stage's `parallelism` applies if it is lower.
+                          minimum: 1
+                          maximum: 1024
+                        utilization:
+                          type: number
+                          description: 'Fraction of the time for which the handlers should be busy after scaling. Default:
+                            0.7.'
+                          minimum: 0.1
+                          maximum: 0.9
+                        catchUp:
+                          type: string
+                          description: 'Time within which the added replicas should clear a backlog. Range: 1s to 1d. Default:
+                            5m.'
+                          pattern: ^\s*([0-9]{1,15}(\.0{1,6})?ms|[0-9]{1,15}(\.[0-9]{1,6})?(s|m|h|d))\s*$
+                        window:
+                          type: string
+                          description: 'How long the load is measured for each decision. Range: 1s to 1h. Default: 30s.'
+                          pattern: ^\s*([0-9]{1,15}(\.0{1,6})?ms|[0-9]{1,15}(\.[0-9]{1,6})?(s|m|h|d))\s*$
+                        scaleDownAfter:
+                          type: string
+                          description: 'How long the stage must have needed fewer replicas before the number is reduced. Range:
+                            1s to 1d. Default: 5m.'
+                          pattern: ^\s*([0-9]{1,15}(\.0{1,6})?ms|[0-9]{1,15}(\.[0-9]{1,6})?(s|m|h|d))\s*$
+                      required:
+                      - max
+                    rebalance:
+                      type: object
+                      description: For sources, limits on moving partitions between healthy instances.
+                      properties:
+                        delay:
+                          type: string
+                          description: 'How long a new instance must be registered before it takes partitions from others.
+                            The first assignment also waits until one instance has been registered for this long. Range: 0ms
+                            to 1h. Default: 0s.'
+                          pattern: ^\s*([0-9]{1,15}(\.0{1,6})?ms|[0-9]{1,15}(\.[0-9]{1,6})?(s|m|h|d))\s*$
+                        maxMoves:
+                          type: integer
+                          description: Maximum number of partitions that move in one round. If unset, all move at once.
+                          minimum: 1
+                          maximum: 100000
+                        every:
+                          type: string
+                          description: 'Minimum time between the starts of two rounds. A round always waits for the previous
+                            one to finish. Range: 0ms to 1d. Default: 0s.'
+                          pattern: ^\s*([0-9]{1,15}(\.0{1,6})?ms|[0-9]{1,15}(\.[0-9]{1,6})?(s|m|h|d))\s*$
+                        freeze:
+                          type: boolean
+                          description: 'Set to `true` to leave partitions with their healthy owners, however uneven that is.
+                            Default: false.'
                     abandonDatabase:
                       x-kubernetes-preserve-unknown-fields: true
                     renamedFrom:
