@@ -181,6 +181,10 @@ def expected(state: RouterState, sidecar_id: str, *, brief: bool) -> table_pb2.S
                 entry.instances.append(instance_message(instance))
             elif instance.stage in near or instance in witnesses(one.instances, instance.stage):
                 entry.instances.append(brief_instance_message(instance))
+        for stage in {instance.stage for instance in own} - near if brief else ():
+            count = sum(instance.stage == stage for instance in one.instances)
+            if count > len(witnesses(one.instances, stage)):
+                entry.stage_sizes[stage] = next(2**n for n in range(count) if 2**n >= count)
         entry.partitions.extend(map(partition_message, one.partitions))
     return message
 
@@ -296,6 +300,7 @@ def test_a_restart_is_told_to_those_who_speak_to_the_sidecar() -> None:
         assert whole is not None
         HeldTable().take(whole, one)
         known[one] = len(whole.table.pipelines[0].instances)
+        assert whole.table.pipelines[0].stage_sizes == ({"mid": 128} if "replica" in one else {})
     assert known == {"replica-001": 4, "source": 102, "sink": 102}
 
 

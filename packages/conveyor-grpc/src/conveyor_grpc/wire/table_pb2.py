@@ -27,7 +27,7 @@ from conveyor_sdk.wire import info_pb2 as conveyor__sdk_dot_wire_dot_info__pb2
 from conveyor_sdk.wire import tables_pb2 as conveyor__sdk_dot_wire_dot_tables__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x63onveyor_grpc/wire/table.proto\x12\x13\x63onveyor.control.v1\x1a!conveyor_grpc/wire/registry.proto\x1a\x1c\x63onveyor_sdk/wire/info.proto\x1a\x1e\x63onveyor_sdk/wire/tables.proto\"|\n\x0cSidecarTable\x12\x10\n\x08revision\x18\x01 \x01(\x04\x12\x12\n\nsidecar_id\x18\x02 \x01(\t\x12\x0f\n\x07\x62oot_id\x18\x03 \x01(\t\x12\x35\n\tpipelines\x18\x04 \x03(\x0b\x32\".conveyor.control.v1.TablePipeline\"\xd5\x07\n\rTablePipeline\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x04\x12\x10\n\x08manifest\x18\x03 \x01(\x0c\x12\r\n\x05phase\x18\x04 \x01(\t\x12\x35\n\tdocuments\x18\x05 \x03(\x0b\x32\".conveyor.control.v1.TableDocument\x12\x35\n\tinstances\x18\x06 \x03(\x0b\x32\".conveyor.control.v1.StageInstance\x12\x38\n\npartitions\x18\x07 \x03(\x0b\x32$.conveyor.control.v1.SourcePartition\x12:\n\nquarantine\x18\x08 \x03(\x0b\x32&.conveyor.control.v1.QuarantinedRecord\x12\x13\n\x0bincarnation\x18\t \x01(\x04\x12\x44\n\tdatabases\x18\n \x03(\x0b\x32\x31.conveyor.control.v1.TablePipeline.DatabasesEntry\x12<\n\x05seeks\x18\x0b \x03(\x0b\x32-.conveyor.control.v1.TablePipeline.SeeksEntry\x12G\n\x0bstorage_ids\x18\x0c \x03(\x0b\x32\x32.conveyor.control.v1.TablePipeline.StorageIdsEntry\x12\x14\n\x0ctable_stages\x18\r \x03(\t\x12\x30\n\x06hosted\x18\x0e \x03(\x0b\x32 .conveyor.control.v1.HostedStage\x12@\n\x07origins\x18\x0f \x03(\x0b\x32/.conveyor.control.v1.TablePipeline.OriginsEntry\x12>\n\x06trials\x18\x32 \x03(\x0b\x32..conveyor.control.v1.TablePipeline.TrialsEntry\x1a\x30\n\x0e\x44\x61tabasesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a,\n\nSeeksEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x1a\x31\n\x0fStorageIdsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a.\n\x0cOriginsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a-\n\x0bTrialsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"Y\n\x0bHostedStage\x12\r\n\x05stage\x18\x01 \x01(\t\x12\x0f\n\x07service\x18\x02 \x01(\t\x12\x15\n\rconfig_digest\x18\x03 \x01(\t\x12\x13\n\x0bsidecar_ids\x18\x04 \x03(\t\"U\n\x11QuarantinedRecord\x12\r\n\x05stage\x18\x01 \x01(\t\x12\x13\n\x0b\x66ingerprint\x18\x02 \x01(\x0c\x12\x0c\n\x04size\x18\x03 \x01(\x04\x12\x0e\n\x06reason\x18\x04 \x01(\t\"=\n\rTableDocument\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x10\n\x08\x64ocument\x18\x03 \x01(\x0c\"\xfc\x02\n\rStageInstance\x12\r\n\x05stage\x18\x01 \x01(\t\x12\r\n\x05index\x18\x02 \x01(\r\x12\x0c\n\x04term\x18\x03 \x01(\x04\x12\x12\n\nsidecar_id\x18\x04 \x01(\t\x12\x0f\n\x07\x62oot_id\x18\x05 \x01(\t\x12\x18\n\x10sidecar_endpoint\x18\x06 \x01(\t\x12\x12\n\nservice_id\x18\x07 \x01(\t\x12\x18\n\x10service_endpoint\x18\x08 \x01(\t\x12=\n\x0c\x63\x61pabilities\x18\t \x01(\x0b\x32\'.conveyor.service.v1.ServiceDescription\x12\x32\n\x06health\x18\n \x01(\x0e\x32\".conveyor.control.v1.ServiceHealth\x12\x0f\n\x07leaving\x18\x0b \x01(\x08\x12\x10\n\x08\x64\x65serted\x18\x0c \x01(\x08\x12\x0e\n\x06\x63\x61nary\x18\x32 \x01(\x08\x12\x0c\n\x04zone\x18< \x01(\t\x12\x13\n\x06weight\x18= \x01(\rH\x00\x88\x01\x01\x42\t\n\x07_weight\"\x94\x02\n\x0fSourcePartition\x12\r\n\x05stage\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\t\x12\x0c\n\x04term\x18\x03 \x01(\x04\x12\x10\n\x08instance\x18\x04 \x01(\r\x12\x13\n\x0breplay_term\x18\x05 \x01(\x04\x12\x1c\n\x0fresume_position\x18\x06 \x01(\x0cH\x00\x88\x01\x01\x12\x14\n\x0cnext_ordinal\x18\x07 \x01(\x04\x12\x10\n\x08\x66inished\x18\x08 \x01(\x08\x12\x0e\n\x06number\x18\t \x01(\r\x12\x10\n\x08\x64raining\x18\n \x01(\x08\x12.\n\x08\x63ut_plan\x18\x0b \x01(\x0b\x32\x1c.conveyor.service.v1.CutPlanB\x12\n\x10_resume_position\"l\n\x0fTableDifference\x12\x0f\n\x07\x62oot_id\x18\x01 \x01(\t\x12:\n\tpipelines\x18\x02 \x03(\x0b\x32\'.conveyor.control.v1.PipelineDifference\x12\x0c\n\x04gone\x18\x03 \x03(\t\"\xc5\x01\n\x12PipelineDifference\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12\x0e\n\x06shared\x18\x02 \x01(\x0c\x12/\n\x03own\x18\x03 \x03(\x0b\x32\".conveyor.control.v1.StageInstance\x12\x38\n\npartitions\x18\x04 \x03(\x0b\x32$.conveyor.control.v1.SourcePartition\x12\x10\n\x08\x64\x65\x66lated\x18\x05 \x01(\x08\x12\x10\n\x08own_kept\x18\x06 \x01(\x08\"\xca\x01\n\x10SharedDifference\x12\x0c\n\x04upon\x18\x01 \x01(\x06\x12\x0e\n\x06\x64igest\x18\x02 \x01(\x06\x12\x30\n\x04head\x18\x03 \x01(\x0b\x32\".conveyor.control.v1.TablePipeline\x12\x35\n\tinstances\x18\x04 \x03(\x0b\x32\".conveyor.control.v1.StageInstance\x12/\n\x04gone\x18\x05 \x03(\x0b\x32!.conveyor.control.v1.InstanceName\",\n\x0cInstanceName\x12\r\n\x05stage\x18\x01 \x01(\t\x12\r\n\x05index\x18\x02 \x01(\r\"d\n\x0c\x42ufferLimits\x12\x19\n\x11total_records_max\x18\x01 \x01(\r\x12\x19\n\x11stage_records_max\x18\x02 \x01(\r\x12\x1e\n\x16\x62\x61\x63kpressure_threshold\x18\x03 \x01(\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x63onveyor_grpc/wire/table.proto\x12\x13\x63onveyor.control.v1\x1a!conveyor_grpc/wire/registry.proto\x1a\x1c\x63onveyor_sdk/wire/info.proto\x1a\x1e\x63onveyor_sdk/wire/tables.proto\"|\n\x0cSidecarTable\x12\x10\n\x08revision\x18\x01 \x01(\x04\x12\x12\n\nsidecar_id\x18\x02 \x01(\t\x12\x0f\n\x07\x62oot_id\x18\x03 \x01(\t\x12\x35\n\tpipelines\x18\x04 \x03(\x0b\x32\".conveyor.control.v1.TablePipeline\"\xd1\x08\n\rTablePipeline\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x04\x12\x10\n\x08manifest\x18\x03 \x01(\x0c\x12\r\n\x05phase\x18\x04 \x01(\t\x12\x35\n\tdocuments\x18\x05 \x03(\x0b\x32\".conveyor.control.v1.TableDocument\x12\x35\n\tinstances\x18\x06 \x03(\x0b\x32\".conveyor.control.v1.StageInstance\x12\x38\n\npartitions\x18\x07 \x03(\x0b\x32$.conveyor.control.v1.SourcePartition\x12:\n\nquarantine\x18\x08 \x03(\x0b\x32&.conveyor.control.v1.QuarantinedRecord\x12\x13\n\x0bincarnation\x18\t \x01(\x04\x12\x44\n\tdatabases\x18\n \x03(\x0b\x32\x31.conveyor.control.v1.TablePipeline.DatabasesEntry\x12<\n\x05seeks\x18\x0b \x03(\x0b\x32-.conveyor.control.v1.TablePipeline.SeeksEntry\x12G\n\x0bstorage_ids\x18\x0c \x03(\x0b\x32\x32.conveyor.control.v1.TablePipeline.StorageIdsEntry\x12\x14\n\x0ctable_stages\x18\r \x03(\t\x12\x30\n\x06hosted\x18\x0e \x03(\x0b\x32 .conveyor.control.v1.HostedStage\x12@\n\x07origins\x18\x0f \x03(\x0b\x32/.conveyor.control.v1.TablePipeline.OriginsEntry\x12>\n\x06trials\x18\x32 \x03(\x0b\x32..conveyor.control.v1.TablePipeline.TrialsEntry\x12G\n\x0bstage_sizes\x18\x10 \x03(\x0b\x32\x32.conveyor.control.v1.TablePipeline.StageSizesEntry\x1a\x30\n\x0e\x44\x61tabasesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a,\n\nSeeksEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x1a\x31\n\x0fStorageIdsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a.\n\x0cOriginsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a-\n\x0bTrialsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x1a\x31\n\x0fStageSizesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\r:\x02\x38\x01\"Y\n\x0bHostedStage\x12\r\n\x05stage\x18\x01 \x01(\t\x12\x0f\n\x07service\x18\x02 \x01(\t\x12\x15\n\rconfig_digest\x18\x03 \x01(\t\x12\x13\n\x0bsidecar_ids\x18\x04 \x03(\t\"U\n\x11QuarantinedRecord\x12\r\n\x05stage\x18\x01 \x01(\t\x12\x13\n\x0b\x66ingerprint\x18\x02 \x01(\x0c\x12\x0c\n\x04size\x18\x03 \x01(\x04\x12\x0e\n\x06reason\x18\x04 \x01(\t\"=\n\rTableDocument\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x10\n\x08\x64ocument\x18\x03 \x01(\x0c\"\xfc\x02\n\rStageInstance\x12\r\n\x05stage\x18\x01 \x01(\t\x12\r\n\x05index\x18\x02 \x01(\r\x12\x0c\n\x04term\x18\x03 \x01(\x04\x12\x12\n\nsidecar_id\x18\x04 \x01(\t\x12\x0f\n\x07\x62oot_id\x18\x05 \x01(\t\x12\x18\n\x10sidecar_endpoint\x18\x06 \x01(\t\x12\x12\n\nservice_id\x18\x07 \x01(\t\x12\x18\n\x10service_endpoint\x18\x08 \x01(\t\x12=\n\x0c\x63\x61pabilities\x18\t \x01(\x0b\x32\'.conveyor.service.v1.ServiceDescription\x12\x32\n\x06health\x18\n \x01(\x0e\x32\".conveyor.control.v1.ServiceHealth\x12\x0f\n\x07leaving\x18\x0b \x01(\x08\x12\x10\n\x08\x64\x65serted\x18\x0c \x01(\x08\x12\x0e\n\x06\x63\x61nary\x18\x32 \x01(\x08\x12\x0c\n\x04zone\x18< \x01(\t\x12\x13\n\x06weight\x18= \x01(\rH\x00\x88\x01\x01\x42\t\n\x07_weight\"\x94\x02\n\x0fSourcePartition\x12\r\n\x05stage\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\t\x12\x0c\n\x04term\x18\x03 \x01(\x04\x12\x10\n\x08instance\x18\x04 \x01(\r\x12\x13\n\x0breplay_term\x18\x05 \x01(\x04\x12\x1c\n\x0fresume_position\x18\x06 \x01(\x0cH\x00\x88\x01\x01\x12\x14\n\x0cnext_ordinal\x18\x07 \x01(\x04\x12\x10\n\x08\x66inished\x18\x08 \x01(\x08\x12\x0e\n\x06number\x18\t \x01(\r\x12\x10\n\x08\x64raining\x18\n \x01(\x08\x12.\n\x08\x63ut_plan\x18\x0b \x01(\x0b\x32\x1c.conveyor.service.v1.CutPlanB\x12\n\x10_resume_position\"l\n\x0fTableDifference\x12\x0f\n\x07\x62oot_id\x18\x01 \x01(\t\x12:\n\tpipelines\x18\x02 \x03(\x0b\x32\'.conveyor.control.v1.PipelineDifference\x12\x0c\n\x04gone\x18\x03 \x03(\t\"\xc5\x01\n\x12PipelineDifference\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12\x0e\n\x06shared\x18\x02 \x01(\x0c\x12/\n\x03own\x18\x03 \x03(\x0b\x32\".conveyor.control.v1.StageInstance\x12\x38\n\npartitions\x18\x04 \x03(\x0b\x32$.conveyor.control.v1.SourcePartition\x12\x10\n\x08\x64\x65\x66lated\x18\x05 \x01(\x08\x12\x10\n\x08own_kept\x18\x06 \x01(\x08\"\xca\x01\n\x10SharedDifference\x12\x0c\n\x04upon\x18\x01 \x01(\x06\x12\x0e\n\x06\x64igest\x18\x02 \x01(\x06\x12\x30\n\x04head\x18\x03 \x01(\x0b\x32\".conveyor.control.v1.TablePipeline\x12\x35\n\tinstances\x18\x04 \x03(\x0b\x32\".conveyor.control.v1.StageInstance\x12/\n\x04gone\x18\x05 \x03(\x0b\x32!.conveyor.control.v1.InstanceName\",\n\x0cInstanceName\x12\r\n\x05stage\x18\x01 \x01(\t\x12\r\n\x05index\x18\x02 \x01(\r\"d\n\x0c\x42ufferLimits\x12\x19\n\x11total_records_max\x18\x01 \x01(\r\x12\x19\n\x11stage_records_max\x18\x02 \x01(\r\x12\x1e\n\x16\x62\x61\x63kpressure_threshold\x18\x03 \x01(\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -44,38 +44,42 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_TABLEPIPELINE_ORIGINSENTRY']._serialized_options = b'8\001'
   _globals['_TABLEPIPELINE_TRIALSENTRY']._loaded_options = None
   _globals['_TABLEPIPELINE_TRIALSENTRY']._serialized_options = b'8\001'
+  _globals['_TABLEPIPELINE_STAGESIZESENTRY']._loaded_options = None
+  _globals['_TABLEPIPELINE_STAGESIZESENTRY']._serialized_options = b'8\001'
   _globals['_SIDECARTABLE']._serialized_start=152
   _globals['_SIDECARTABLE']._serialized_end=276
   _globals['_TABLEPIPELINE']._serialized_start=279
-  _globals['_TABLEPIPELINE']._serialized_end=1260
-  _globals['_TABLEPIPELINE_DATABASESENTRY']._serialized_start=1020
-  _globals['_TABLEPIPELINE_DATABASESENTRY']._serialized_end=1068
-  _globals['_TABLEPIPELINE_SEEKSENTRY']._serialized_start=1070
-  _globals['_TABLEPIPELINE_SEEKSENTRY']._serialized_end=1114
-  _globals['_TABLEPIPELINE_STORAGEIDSENTRY']._serialized_start=1116
-  _globals['_TABLEPIPELINE_STORAGEIDSENTRY']._serialized_end=1165
-  _globals['_TABLEPIPELINE_ORIGINSENTRY']._serialized_start=1167
-  _globals['_TABLEPIPELINE_ORIGINSENTRY']._serialized_end=1213
-  _globals['_TABLEPIPELINE_TRIALSENTRY']._serialized_start=1215
-  _globals['_TABLEPIPELINE_TRIALSENTRY']._serialized_end=1260
-  _globals['_HOSTEDSTAGE']._serialized_start=1262
-  _globals['_HOSTEDSTAGE']._serialized_end=1351
-  _globals['_QUARANTINEDRECORD']._serialized_start=1353
-  _globals['_QUARANTINEDRECORD']._serialized_end=1438
-  _globals['_TABLEDOCUMENT']._serialized_start=1440
-  _globals['_TABLEDOCUMENT']._serialized_end=1501
-  _globals['_STAGEINSTANCE']._serialized_start=1504
-  _globals['_STAGEINSTANCE']._serialized_end=1884
-  _globals['_SOURCEPARTITION']._serialized_start=1887
-  _globals['_SOURCEPARTITION']._serialized_end=2163
-  _globals['_TABLEDIFFERENCE']._serialized_start=2165
-  _globals['_TABLEDIFFERENCE']._serialized_end=2273
-  _globals['_PIPELINEDIFFERENCE']._serialized_start=2276
-  _globals['_PIPELINEDIFFERENCE']._serialized_end=2473
-  _globals['_SHAREDDIFFERENCE']._serialized_start=2476
-  _globals['_SHAREDDIFFERENCE']._serialized_end=2678
-  _globals['_INSTANCENAME']._serialized_start=2680
-  _globals['_INSTANCENAME']._serialized_end=2724
-  _globals['_BUFFERLIMITS']._serialized_start=2726
-  _globals['_BUFFERLIMITS']._serialized_end=2826
+  _globals['_TABLEPIPELINE']._serialized_end=1384
+  _globals['_TABLEPIPELINE_DATABASESENTRY']._serialized_start=1093
+  _globals['_TABLEPIPELINE_DATABASESENTRY']._serialized_end=1141
+  _globals['_TABLEPIPELINE_SEEKSENTRY']._serialized_start=1143
+  _globals['_TABLEPIPELINE_SEEKSENTRY']._serialized_end=1187
+  _globals['_TABLEPIPELINE_STORAGEIDSENTRY']._serialized_start=1189
+  _globals['_TABLEPIPELINE_STORAGEIDSENTRY']._serialized_end=1238
+  _globals['_TABLEPIPELINE_ORIGINSENTRY']._serialized_start=1240
+  _globals['_TABLEPIPELINE_ORIGINSENTRY']._serialized_end=1286
+  _globals['_TABLEPIPELINE_TRIALSENTRY']._serialized_start=1288
+  _globals['_TABLEPIPELINE_TRIALSENTRY']._serialized_end=1333
+  _globals['_TABLEPIPELINE_STAGESIZESENTRY']._serialized_start=1335
+  _globals['_TABLEPIPELINE_STAGESIZESENTRY']._serialized_end=1384
+  _globals['_HOSTEDSTAGE']._serialized_start=1386
+  _globals['_HOSTEDSTAGE']._serialized_end=1475
+  _globals['_QUARANTINEDRECORD']._serialized_start=1477
+  _globals['_QUARANTINEDRECORD']._serialized_end=1562
+  _globals['_TABLEDOCUMENT']._serialized_start=1564
+  _globals['_TABLEDOCUMENT']._serialized_end=1625
+  _globals['_STAGEINSTANCE']._serialized_start=1628
+  _globals['_STAGEINSTANCE']._serialized_end=2008
+  _globals['_SOURCEPARTITION']._serialized_start=2011
+  _globals['_SOURCEPARTITION']._serialized_end=2287
+  _globals['_TABLEDIFFERENCE']._serialized_start=2289
+  _globals['_TABLEDIFFERENCE']._serialized_end=2397
+  _globals['_PIPELINEDIFFERENCE']._serialized_start=2400
+  _globals['_PIPELINEDIFFERENCE']._serialized_end=2597
+  _globals['_SHAREDDIFFERENCE']._serialized_start=2600
+  _globals['_SHAREDDIFFERENCE']._serialized_end=2802
+  _globals['_INSTANCENAME']._serialized_start=2804
+  _globals['_INSTANCENAME']._serialized_end=2848
+  _globals['_BUFFERLIMITS']._serialized_start=2850
+  _globals['_BUFFERLIMITS']._serialized_end=2950
 # @@protoc_insertion_point(module_scope)

@@ -161,6 +161,26 @@ class TablePipeline(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class StageSizesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     PIPELINE_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     MANIFEST_FIELD_NUMBER: _builtins.int
@@ -177,6 +197,7 @@ class TablePipeline(_message.Message):
     HOSTED_FIELD_NUMBER: _builtins.int
     ORIGINS_FIELD_NUMBER: _builtins.int
     TRIALS_FIELD_NUMBER: _builtins.int
+    STAGE_SIZES_FIELD_NUMBER: _builtins.int
     pipeline: _builtins.str
     """"namespace/name"."""
     version: _builtins.int
@@ -234,6 +255,12 @@ class TablePipeline(_message.Message):
     def trials(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """The ID of the trial, for each stage whose canary has no verdict yet."""
 
+    @_builtins.property
+    def stage_sizes(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """For this sidecar's stages that `instances` lists only in part: the number of stable instances,
+        rounded up to a power of two so that it rarely changes.
+        """
+
     def __init__(
         self,
         *,
@@ -253,10 +280,11 @@ class TablePipeline(_message.Message):
         hosted: _abc.Iterable[Global___HostedStage] | None = ...,
         origins: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         trials: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        stage_sizes: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["databases", b"databases", "documents", b"documents", "hosted", b"hosted", "incarnation", b"incarnation", "instances", b"instances", "manifest", b"manifest", "origins", b"origins", "partitions", b"partitions", "phase", b"phase", "pipeline", b"pipeline", "quarantine", b"quarantine", "seeks", b"seeks", "storage_ids", b"storage_ids", "table_stages", b"table_stages", "trials", b"trials", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["databases", b"databases", "documents", b"documents", "hosted", b"hosted", "incarnation", b"incarnation", "instances", b"instances", "manifest", b"manifest", "origins", b"origins", "partitions", b"partitions", "phase", b"phase", "pipeline", b"pipeline", "quarantine", b"quarantine", "seeks", b"seeks", "stage_sizes", b"stage_sizes", "storage_ids", b"storage_ids", "table_stages", b"table_stages", "trials", b"trials", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -101,6 +101,7 @@ class StagePart:
         digest: The sum of the instances' digests.
         witnesses: Up to two instances, preferably ones that are not leaving. They are sent to
             sidecars that only need to know whether the stage is running.
+        size: See `TablePipeline.stage_sizes`.
     """
 
     def __init__(self, instances: list[InstancePart]) -> None:
@@ -112,6 +113,8 @@ class StagePart:
             if not (part.facts.leaving or part.facts.deserted or part.facts.canary)
         )
         self.witnesses = list(islice(staying, 2)) or instances[:2]
+        stable = sum(not part.facts.canary for part in instances)
+        self.size = 1 << max(0, stable - 1).bit_length()
 
 
 class SharedTable:
@@ -274,8 +277,14 @@ class PipelinePart:
         found = self._surroundings.get(run)
         if found is None:
             near = {one for stage in run for one in self._neighbours.get(stage, self._stages)}
+            sizes = {
+                name: stage.size
+                for name, stage in self._stages.items()
+                if name in run - near and stage.size > len(stage.witnesses)
+            }
             found = self._surroundings[run] = SharedTable(
-                self.head,
+                self.head
+                + wire.TablePipeline(stage_sizes=sizes).SerializeToString(deterministic=True),
                 [stage for name, stage in self._stages.items() if name in near],
                 [stage for name, stage in self._stages.items() if name not in near],
             )

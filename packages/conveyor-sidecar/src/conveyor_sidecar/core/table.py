@@ -333,10 +333,11 @@ class Pipeline:
     """The part of one pipeline version that concerns a sidecar.
 
     Attributes:
-        instances: The instances of the local stages and of their adjacent stages.
+        instances: The local instances, all those of adjacent stages, and two of every other stage.
         partitions: The source partitions that are read here.
         is_exactly_once: Whether its manifest requests exactly-once delivery.
         incarnation: Changes when the pipeline is deleted and applied again.
+        stage_sizes: Upper bounds on the stable instances of local stages that are listed in part.
     """
 
     name: str
@@ -347,6 +348,7 @@ class Pipeline:
     partitions: tuple[SourcePartition, ...] = ()
     is_exactly_once: bool = False
     incarnation: int = 0
+    stage_sizes: Mapping[str, int] = field(default_factory=dict)
 
     def continues(self, older: Pipeline) -> bool:
         """Return whether records in flight under an older version can continue in this one.
@@ -374,6 +376,10 @@ class Pipeline:
     def stable_instances_of(self, stage: str) -> list[Instance]:
         """Return a stage's instances except its canaries, ordered by index."""
         return [one for one in self.instances_of(stage) if not one.canary]
+
+    def size_of(self, stage: str) -> int:
+        """Return the number of a local stage's stable instances, which may be rounded up."""
+        return self.stage_sizes.get(stage) or len(self.stable_instances_of(stage))
 
     def gives_up(self, instance: Instance) -> bool:
         """Return whether an instance is leaving and another instance can take its work."""

@@ -267,6 +267,7 @@ def _pipeline(
         edges=tuple(_edge(edge, records) for edge in pipeline.edges),
         instances=tuple(_instance(item) for item in entry.instances),
         partitions=_partitions(entry, sidecar_id),
+        stage_sizes=dict(entry.stage_sizes),
         is_exactly_once=pipeline.delivery is model.Delivery.EXACTLY_ONCE,
         incarnation=entry.incarnation,
     )

@@ -187,7 +187,7 @@ class Runner:
         """Apply a newer table to the same assignment."""
         self.stage = pipeline.stages[instance.stage]
         self.service_id = instance.service_id
-        peers = len(pipeline.stable_instances_of(instance.stage))
+        peers = pipeline.size_of(instance.stage)
         self.alone = peers < 2
         # A canary that the manifest no longer names is still distrusted while it drains.
         is_ending = instance.leaving or instance.deserted
