@@ -39,9 +39,11 @@ class StableCall(NamedTuple):
     indexes: Sequence[int]
 
 
-def settled(call: CallService, result: CallFinished | CallFailed, attempts: int) -> StableCall:
+def settled(
+    call: CallService, result: CallFinished | CallFailed, attempts: int, *, is_canary: bool
+) -> StableCall:
     """Select the records that will not be retried, so that each is compared once."""
-    frame, last = call.frame, call.attempt >= attempts
+    frame, last = call.frame, call.attempt >= attempts and not is_canary
     if isinstance(result, CallFailed):
         failure = Failure(0, FailureKind.RETRY, result.reason)
         final = last and frame.count == 1 and result.kind in _RECORD_FAULTS
@@ -55,7 +57,7 @@ def settled(call: CallService, result: CallFinished | CallFailed, attempts: int)
         return failure.kind is FailureKind.REJECT
 
     indexes: Sequence[int] = range(frame.count)
-    if retried := {one.index for one in result.failures if not is_final(one)}:
+    if retried := {one.index for one in result.failures if is_canary or not is_final(one)}:
         indexes = [index for index in indexes if index not in retried]
     return StableCall(call, result, indexes)
 

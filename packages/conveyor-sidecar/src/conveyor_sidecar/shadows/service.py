@@ -130,13 +130,17 @@ class Shadows(ShadowsServicer):
         return wire.ReadComparisonResponse()
 
     def _observe(self, call: CallService, result: CallFinished | CallFailed) -> None:
-        pipeline, stage, _ = call.instance
+        pipeline, stage, index = call.instance
         comparison = self._running.get((pipeline, stage))
         if comparison is None:
             return
         try:
-            attempts = self._routes.table.pipelines[pipeline].stages[stage].retry.attempts
-            comparison.offer(settled(call, result, attempts))
+            running = self._routes.table.pipelines[pipeline]
+            attempts = running.stages[stage].retry.attempts
+            is_canary = (isinstance(result, CallFailed) or bool(result.failures)) and any(
+                one.canary and one.index == index for one in running.instances_of(stage)
+            )
+            comparison.offer(settled(call, result, attempts, is_canary=is_canary))
         except Exception:  # A failing shadow must not affect delivery.
             logger.exception("stopping the shadow of %s/%s after an error", pipeline, stage)
             del self._running[pipeline, stage]
