@@ -50,6 +50,7 @@ from conveyor_registry.model.validate import check_meaning
 from conveyor_router.control_plane import ControlPlane
 from conveyor_router.identity.visibility import sees
 from conveyor_router.operators.forecast import Forecaster
+from conveyor_router.operators.policy_upgrades import check_new_policies
 
 _log = logging.getLogger(__name__)
 BEFORE_BYTES_MAX = 4 << 20
@@ -327,6 +328,7 @@ def _judge_changes(
             )
             candidate.answer.effects.extend(effect_messages(change.effects))
             candidate.problems.extend(change.problems())
+            candidate.problems.extend(check_new_policies(state, recorded, document))
             candidate.problems.extend(_unconfirmed(change, document, request.allow_reset))
             if not _is_set_back(request, recorded, document) and (
                 why := changed_ways.reason_against(state, recorded, document, change.renames)
