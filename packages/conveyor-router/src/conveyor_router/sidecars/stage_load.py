@@ -15,6 +15,7 @@ from conveyor_registry import parsed_pipeline
 from conveyor_registry.core.autoscaler import LoadSample
 from conveyor_registry.core.stage_versions import canary_version
 from conveyor_registry.model import Pipeline
+from conveyor_registry.model.load_balancing import weight_in
 from conveyor_registry.model.policies import Order, Slow
 from conveyor_router.sidecars.counters import CountersBook
 
@@ -106,6 +107,7 @@ class LoadSampler:
         if unknown_stages(status):
             raise LoadUnknownError("a sidecar of the pipeline is not reporting")
         readings: dict[_Process, _Reading] = {}
+        standbys: dict[_Process, _Reading] = {}
         services: defaultdict[str, set[str]] = defaultdict(set)
         for row in state.instances_of(status.pipeline):
             if row.stage != self._stage_id or (sidecar := state.sidecars[row.sidecar_id]).draining:
@@ -124,12 +126,14 @@ class LoadSampler:
                 )
             replica = sidecar.worker_of or row.sidecar_id
             services[replica].add(row.endpoint)
-            readings[_Process(replica, row.sidecar_id, report.boot_id)] = _Reading(
+            weight = weight_in(service.labels if service else {}, sidecar.labels)
+            group = readings if weight else standbys
+            group[_Process(replica, row.sidecar_id, report.boot_id)] = _Reading(
                 report.heard_ms, found.busy_ms, found.settled, found.retried
             )
-        if not readings:
+        if not (readings or standbys):
             raise LoadUnknownError("the stage has no instance")
-        return readings, services
+        return readings or standbys, services
 
 
 def _held_by(stage: StageStatus, change: _Reading) -> str:
