@@ -41,7 +41,7 @@ def with_short_queues(pipeline: routes.Pipeline) -> routes.Pipeline:
         if records >= totals.get(name, records + 1):
             continue
         totals[name] = records
-        each = 2 * records // max(2, len(pipeline.instances_of(name)))
+        each = 2 * records // max(2, pipeline.size_of(name))
         stages[name] = replace(stages[name], queue_records=max(_QUEUE_MIN, each))
         for index, edge in enumerate(edges):
             # Other edges are meant to absorb a backlog without holding up the producer.

@@ -18,7 +18,7 @@ from conveyor_sidecar.core.events import (
 from conveyor_sidecar.core.messages import LaneMessage, LanePause
 from conveyor_sidecar.core.table import RateLimit
 from sidecar_harness import simulator
-from sidecar_harness.fleet import Sink
+from sidecar_harness.fleet import Fleet, Sink
 from sidecar_harness.harness import Harness, frame_of
 from sidecar_harness.limited_fleet import LimitedFleet
 from sidecar_harness.rate_limits import LIMITED_SEEDS
@@ -112,6 +112,11 @@ def test_a_pause_interrupts_calls_and_outlasts_the_longest_backoff() -> None:
     bench.do(CallFinished(call.call_id, failures=(Failure(0, FailureKind.BUSY, "429"),)))
     assert states(bench) == ["paused"]
     assert calls(bench, 31_000) == [(300, b"a")]
+
+
+def test_a_limit_that_is_not_reached_does_not_keep_upstream_batches_small() -> None:
+    slow = [Sink(record_ms=0.01, call_ms=500)]
+    assert sum(Fleet(slow, queue_records=4).run(15)) > 0.5 * sum(Fleet(slow).run(15))
 
 
 def test_a_pause_reaches_all_instances_without_routers() -> None:

@@ -53,9 +53,7 @@ class StageLimits:
             if not (stage.rate_limit or stage.queue_records or pause):
                 runner.calls.throttle = None
                 continue
-            throttle = runner.calls.throttle = runner.calls.throttle or Throttle(
-                self._context, stage, partial(self._wake, key)
-            )
+            throttle = runner.calls.throttle = runner.calls.throttle or self._throttle(runner)
             throttle.stage, throttle.pause, throttle.share = stage, pause, None
             if (limit := stage.rate_limit) is not None:
                 throttle.share = self._shares.setdefault(limit.key, Share(limit.key))
@@ -129,6 +127,10 @@ class StageLimits:
             left_ms = pause.until_ms - self._context.now_ms if pause else 0
             if pause and left_ms > 0 and only_link in (None, link):
                 self._send(link, LanePause(lane.number, left_ms, pause.reason, is_relayed=True))
+
+    def _throttle(self, runner: Runner) -> Throttle:
+        wake = partial(self._wake, runner.key)
+        return Throttle(self._context, runner.stage, wake, lambda: runner.out_edges.blocked)
 
     def _send(self, link: str, pause: LanePause) -> None:
         self._context.bundle(link).pauses += (pause,)

@@ -14,6 +14,7 @@ from conveyor_sidecar.core.limits.share import KEEP_MS, Share
 from conveyor_sidecar.core.table import Stage
 from conveyor_sidecar.core.timers import Timer
 
+_GROWTH = 4
 _SHOWN_MS = 5_000
 """How long a wait is still reported, because heartbeats only sample the state."""
 
@@ -32,6 +33,7 @@ class Throttle:
         context: The engine's context.
         stage: The instance's stage.
         wake: Called when calls may be possible again.
+        is_blocked: Returns whether the instance's outgoing edges are full.
 
     Attributes:
         share: The permits, if the stage has a limit.
@@ -39,13 +41,21 @@ class Throttle:
         called_ms: When the latest call started.
     """
 
-    def __init__(self, context: EngineContext, stage: Stage, wake: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        context: EngineContext,
+        stage: Stage,
+        wake: Callable[[], None],
+        is_blocked: Callable[[], bool],
+    ) -> None:
         self.stage = stage
         self.share: Share | None = None
         self.pause: Pause | None = None
         self.called_ms = 0
         self._context = context
         self._wake = wake
+        self._is_blocked = is_blocked
+        self._call_rows = self._reach_min = 0
         self._timer: Timer | None = None
         self._took_ms = (0, 0)
         self._waited_ms: int | None = None
@@ -77,7 +87,7 @@ class Throttle:
 
     def started(self, rows: int) -> None:
         """Use the permits for a call."""
-        self.called_ms = self._context.now_ms
+        self.called_ms, self._call_rows = self._context.now_ms, rows
         if self.share is not None and self.stage.rate_limit is not None:
             permits = 1 if self.stage.rate_limit.counts_batches else rows
             self.share.spend(permits)
@@ -86,6 +96,11 @@ class Throttle:
     def took(self, took_ms: int) -> None:
         """Note the duration of a call."""
         self._took_ms = (self._took_ms[1], took_ms)
+        # Calls may grow until a limit pushes back, which it never does if a filter precedes it.
+        if self._has_waited or self._is_blocked():
+            self._reach_min = 0
+        else:
+            self._reach_min = max(self._reach_min, _GROWTH * self._call_rows)
 
     def refund(self, cached: int, records: int) -> None:
         """Return the permits of a lookup's records that did not reach the service."""
@@ -100,7 +115,7 @@ class Throttle:
         if self.stage.queue_records is None:
             return wanted
         seconds = 1 + max(self._took_ms) // 1000
-        return min(wanted, max(2 * calls, self.stage.queue_records * seconds))
+        return min(wanted, max(2 * calls, self._reach_min, self.stage.queue_records * seconds))
 
     def reports(self) -> Iterator[PolicyReport]:
         """Yield the state of the pause and of the limit."""
@@ -128,7 +143,7 @@ class Throttle:
         if self._waited_ms is not None and not share.grant.slots:
             state, message, impact = "waiting", f"a sidecar has no share of {name}", Impact.SLOWS
             remedy = "check that all sidecars of the stage can reach the routers' leader"
-        elif is_waiting or (self._waited_ms is not None and now_ms - self._waited_ms < _SHOWN_MS):
+        elif is_waiting or self._has_waited:
             state, message, impact = "throttling", f"{name} is reached", Impact.SLOWS
             remedy = "raise `rateLimit` if the destination allows it; more instances do not help"
         yield PolicyReport(
@@ -140,6 +155,10 @@ class Throttle:
             counters={"permits": self._permits},
             peaks={"limit_per_second": share.grant.per_second or limit.per_second},
         )
+
+    @property
+    def _has_waited(self) -> bool:
+        return self._waited_ms is not None and self._context.now_ms - self._waited_ms < _SHOWN_MS
 
     @property
     def _paused_until_ms(self) -> int:
