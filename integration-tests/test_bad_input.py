@@ -19,7 +19,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 COUNT = 40
 FEW = 6
 EVERYTHING = [*range(COUNT)]
-QUICK = "retry: {attempts: 2, backoff: 10ms, max: 20ms}"
+QUICK = "retry: {attempts: 2, backoff: 10ms, max: 20ms}, circuitBreaker: {hold: 1s}"
 
 
 @dataclass(frozen=True)

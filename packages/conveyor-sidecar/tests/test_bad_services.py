@@ -127,7 +127,7 @@ def parents_missing(request: bytes) -> bytes:
 async def test_a_transform_without_usable_answers_makes_dead_letters_and_the_source_ends(
     run, serve, tmp_path, case
 ) -> None:
-    """Malformed, invalid or missing responses dead-letter every record; the pipeline completes."""
+    """Without a breaker, malformed, invalid or missing responses dead-letter every record."""
     answer, reason, timeout = case
     work = info_pb2.ServiceDescription(name="work", kind=info_pb2.KIND_TRANSFORM)
     port = await serve(
@@ -135,7 +135,7 @@ async def test_a_transform_without_usable_answers_makes_dead_letters_and_the_sou
         [work],
         raw_transform(answer),
     )
-    written = await run(port, spec(timeout=timeout))
+    written = await run(port, spec(timeout=timeout, circuitBreaker={"enabled": False}))
     assert written == []
     found = letters(tmp_path, "b")
     assert len(found) == COUNT

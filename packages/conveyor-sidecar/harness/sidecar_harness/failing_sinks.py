@@ -64,7 +64,11 @@ class FailingSinks:
                 self._engines[name] = Engine(EngineOptions(name, name), Random(name))
                 self._handle(name, events.ServiceUp(name, 2))
             owned = (table.SourcePartition("src", 0, "0", 1),) if name == _SOURCE else ()
-            pipeline = table.Pipeline("p", 1, stages, (edge,), tuple(placed), owned)
+            # Like a real table, a sink's lists only two other instances of its own stage.
+            listed = [one for one in placed if one.index < 2 or name in (_SOURCE, one.sidecar_id)]
+            pipeline = table.Pipeline(
+                "p", 1, stages, (edge,), tuple(listed), owned, stage_sizes={"k": instances}
+            )
             self._handle(name, events.TableChanged(table.Table(self._revision, {"p": pipeline})))
 
     def run(self, seconds: int, per_second: int = 0, at_once: int = 0) -> None:
@@ -86,6 +90,10 @@ class FailingSinks:
             for one in engine.statistics(self._world.now_ms).open.values()
         ]
         return {one.state for stage in stages for one in stage.policies if one.policy == policy}
+
+    def held(self) -> int:
+        """Return how many records wait at the instances."""
+        return sum([engine.statistics().waiting_records for engine in self._engines.values()])
 
     def check_complete(self) -> None:
         """Assert that each record was written or dead-lettered once, in the order of its key."""

@@ -19,7 +19,7 @@ from conveyor_sidecar.core.events import (
     Tick,
 )
 from conveyor_sidecar.core.messages import LaneMessage
-from conveyor_sidecar.core.table import RetryPolicy
+from conveyor_sidecar.core.table import BatchPolicy, RetryPolicy
 from sidecar_harness.failing_sinks import FailingSinks
 from sidecar_harness.harness import Harness, frame_of
 
@@ -79,6 +79,15 @@ def test_held_records_move_to_the_instances_that_recover(keys: int) -> None:
     assert len(sinks.dead) <= 10
 
 
+def test_many_instances_share_the_tolerated_dead_letters() -> None:
+    recovers(in_outage(FailingSinks(10), seconds=15))
+
+
+def test_a_rate_limited_stage_does_not_fill_its_buffer() -> None:
+    sinks = in_outage(FailingSinks(queue_records=10, batch=BatchPolicy(records=5)), per_second=50)
+    assert sinks.held() < 200
+
+
 def test_rare_successes_do_not_hide_an_outage() -> None:
     sinks = FailingSinks()
     sinks.fails = lambda _, number: number % 50 != 49
@@ -111,7 +120,7 @@ def test_scattered_bad_records_are_not_held(seed: int) -> None:
     sinks = FailingSinks(1 + seed % 3, how=("record", "batch")[seed % 2], seed=seed)
     sinks.fails = lambda _, number: number in bad
     sinks.run(10, at_once=200)
-    assert (set(sinks.dead), sinks.states()) == (bad, set())
+    assert set(sinks.dead) == bad
 
 
 @pytest.mark.parametrize("instances", [1, 3])

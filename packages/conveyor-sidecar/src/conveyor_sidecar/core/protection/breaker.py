@@ -38,6 +38,7 @@ from conveyor_sidecar.core.table import InstanceKey, Stage
 from conveyor_sidecar.core.timers import Timer
 
 PROBE_MIN_MS, PROBE_MAX_MS = 100, 5_000
+_QUEUES_AHEAD = 10
 _SHOWN_WAIT_MS = 1_000
 TAIL_ROWS_MAX = 1_000
 """The most rows that are released together because the input seems to have ended."""
@@ -123,6 +124,8 @@ class Breaker:
         """Free the credit of queued records, so that probes can reach beyond a run of bad ones."""
         if self.outage is not None and is_untried(tracked) and not has_control_records(tracked):
             self.outage.input_ms = self._context.now_ms
+        if self._owner.incoming_lanes.records >= self._read_ahead:
+            return
         for ack in tracked.acks:
             if isinstance(ack, Receipt):
                 self._owner.incoming_lanes.worked_off(ack, ack.records)
@@ -138,7 +141,9 @@ class Breaker:
         shares = shares and not self._owner.alone
         if shares:
             self._waiting.return_retries(self._reason)
-        found = self._waiting.choose_probe(newest=outage.probes % 2 == 1 and not outage.quota)
+        found = self._waiting.choose_probe(
+            outage.probes, newest=outage.probes % 2 == 1 and not outage.quota
+        )
         if shares and outage.wait_ms >= _probe_max_ms(policy):
             self._waiting.return_queued(self._reason)
         return found
@@ -252,6 +257,14 @@ class Breaker:
             return False
         return True
 
+    @property
+    def _read_ahead(self) -> int:
+        """How many records to accept while open. A rate limit must be able to drain them soon."""
+        limited = self._owner.stage.queue_records
+        return (
+            self._context.options.stage_records_max if limited is None else _QUEUES_AHEAD * limited
+        )
+
     def _share(self, policy: CircuitBreakerPolicy) -> int:
         """Return this instance's part of the dead letters that the stage tolerates."""
         return max(1, policy.failures // self._instances)
@@ -314,7 +327,9 @@ class Breaker:
         )
         # Input also stops under backpressure, but then the buffers are full.
         rows = max(outage.rows_max, self._waiting.rows)
-        room = self._context.options.stage_records_max // (2 * self._instances)
+        room = min(self._read_ahead, self._context.options.stage_records_max) // (
+            2 * self._instances
+        )
         is_tail = now_ms - outage.input_ms >= policy.hold_ms / 2 and rows <= min(
             TAIL_ROWS_MAX, room
         )

@@ -33,6 +33,7 @@ class WaitingRecords:
         self._queue = queue
         self._retries = retries
         self._give_back = give_back
+        self._chosen: tuple[int, TrackedFrame] | None = None
 
     def __iter__(self) -> Iterator[TrackedFrame]:
         return iter([*self._retries, *self._queue.tracked_frames])
@@ -42,15 +43,18 @@ class WaitingRecords:
         """The number of waiting rows."""
         return sum([tracked.frame.rows for tracked in self])
 
-    def choose_probe(self, *, newest: bool) -> bool:
+    def choose_probe(self, number: int, *, newest: bool) -> bool:
         """Put a probe at the head of the retries. Return False if no record is ready.
 
         The newest record is the most likely to lie beyond a run of bad ones.
         """
+        if self._retries and self._chosen == (number, self._retries[0]):
+            return True  # Its call is waiting, for example for a rate limit.
         if (newest or not self._retries) and (probe := self._queue.take_newest()) is not None:
             self._retries.appendleft(probe)
         else:
             self._retries.rotate(-1)
+        self._chosen = (number, self._retries[0]) if self._retries else None
         return bool(self._retries)
 
     def return_retries(self, reason: str) -> None:
