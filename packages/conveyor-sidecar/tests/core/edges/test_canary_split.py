@@ -9,10 +9,12 @@ import pytest
 from conveyor_sdk.carrier.columns import write_u32
 from conveyor_sdk.carrier.requests import record_field
 from conveyor_sdk.wire.record_pb2 import Record
+from conveyor_sidecar.core.account.statistics import StageCounters
 from conveyor_sidecar.core.edges.canary_split import CanarySplit
 from conveyor_sidecar.core.effects import CallService, StoreDeadLetter
 from conveyor_sidecar.core.events import (
     BadRow,
+    CallFailureKind,
     CallFinished,
     Failure,
     FailureKind,
@@ -20,7 +22,9 @@ from conveyor_sidecar.core.events import (
     TableChanged,
     Tick,
 )
+from conveyor_sidecar.core.lanes.ack_tracking import TrackedFrame
 from conveyor_sidecar.core.messages import Hello, LaneMessage, LaneOpen, StageInstance
+from conveyor_sidecar.core.stage.canary_meter import CanaryMeter
 from conveyor_sidecar.core.table import Table
 from sidecar_harness.canaries import CANARY_SEEDS
 from sidecar_harness.harness import Harness, frame_of
@@ -80,6 +84,16 @@ def test_a_table_with_a_bad_row_is_returned_whole_or_else_retried(takes_nacks: b
     assert [nack.attempt for nack in bench.said().nacks] == [2] * takes_nacks
     tally = bench.engine.statistics().stages["p", "k"].trial.canary
     assert (tally.failed, tally.records) == (1, 5)
+
+
+@pytest.mark.parametrize(
+    ("starts_s", "stalled_s"), [([1], 0), ([1] * 9, 0), ([1, 121], 0), ([1, 11, 21, 31, 41], 41)]
+)
+def test_waiting_is_not_a_stall(starts_s: list[int], stalled_s: int) -> None:
+    meter, tracked = CanaryMeter(StageCounters(), 7, True), TrackedFrame(frame_of("a"), ())
+    for start in starts_s:
+        meter.completed(tracked, 1_000 * start, 1_000 * (start + 1), CallFailureKind.BUSY)
+    assert meter.report(1_000, 500_000).peaks == {"canary_stalled_seconds": stalled_s}
 
 
 @pytest.mark.parametrize("seed", CANARY_SEEDS[:5])

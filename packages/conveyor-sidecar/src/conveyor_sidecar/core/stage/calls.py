@@ -348,7 +348,7 @@ class Calls:
     ) -> None:
         """Update the pacing, ordering and suspicion state for a removed call; see `take`."""
         if self.meter is not None:
-            self.meter.completed(call.tracked, self._context.now_ms - call.since_ms, failure)
+            self.meter.completed(call.tracked, call.since_ms, self._context.now_ms, failure)
         if failure in (None, CallFailureKind.DEADLINE):
             took_ms = self._context.now_ms - call.since_ms
             self._pace.took(call.tracked.frame.count - untouched, took_ms)

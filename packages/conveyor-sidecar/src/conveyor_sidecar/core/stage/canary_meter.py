@@ -6,6 +6,7 @@ attempt, so it does not inflate the stable version's error rate. Busy responses 
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
 
 from conveyor_sdk.carrier.call_tally import TrialTally
@@ -14,6 +15,9 @@ from conveyor_sidecar.core.account.statistics import StageCounters
 from conveyor_sidecar.core.events import CallFailureKind, Failure, FailureKind
 from conveyor_sidecar.core.lanes.ack_tracking import TrackedFrame
 from conveyor_sidecar.core.stage.retry import fails_records
+
+STALLED_CALLS = 5
+"""A canary is stalled only after this many calls in a row, because it may just have had to wait."""
 
 
 class CanaryMeter:
@@ -27,11 +31,15 @@ class CanaryMeter:
         self._trial = counters.trial
         self._tally = counters.trial.canary if is_canary else counters.trial.stable
         self._is_down = False
+        self._ends_ms: deque[int] = deque([0], STALLED_CALLS)
+        """When the latest calls ended. Overlapping calls count as one."""
 
     def completed(
-        self, tracked: TrackedFrame, took_ms: int, failure: CallFailureKind | None
+        self, tracked: TrackedFrame, since_ms: int, now_ms: int, failure: CallFailureKind | None
     ) -> None:
         """Count a call. The other methods then account for its records that did not succeed."""
+        if since_ms >= self._ends_ms[-1]:
+            self._ends_ms.append(now_ms)
         if not (failure is None or fails_records(failure, tracked.frame.count)):
             return
         tally, was_down, self._is_down = self._tally, self._is_down, failure is CallFailureKind.LOST
@@ -40,7 +48,7 @@ class CanaryMeter:
         if self._counts(tracked) and not self._is_down:
             tally.records += tracked.frame.rows
             if failure is None:
-                tally.time(took_ms, tracked.frame.rows)
+                tally.time(now_ms - since_ms, tracked.frame.rows)
 
     def call_failed(self, tracked: TrackedFrame, kind: CallFailureKind, reason: str) -> None:
         """Count the records of a call without a usable response. A crash is counted separately."""
@@ -67,7 +75,10 @@ class CanaryMeter:
 
     def report(self, stalled_since_ms: int | None, now_ms: int) -> PolicyReport:
         """Report for how long the instance has made no progress."""
-        stalled_ms = 0 if stalled_since_ms is None else now_ms - stalled_since_ms
+        if stalled_since_ms is None or (self._is_canary and self._ends_ms[0] <= stalled_since_ms):
+            stalled_ms = 0
+        else:
+            stalled_ms = (self._ends_ms[-1] if self._is_canary else now_ms) - stalled_since_ms
         name = "canary_stalled_seconds" if self._is_canary else "stable_stalled_seconds"
         return PolicyReport("canary", "running", "a canary runs", peaks={name: stalled_ms / 1_000})
 
