@@ -21,6 +21,7 @@ from conveyor_sidecar.core.options import EngineOptions
 
 _SAMPLE_MS = 50
 _WEIGHT = 0.3
+_BURSTY_MS = 2_000
 _WORTH = 1 / 16
 """A grant costs a message, so while records are open it must add this fraction of the window."""
 _WORTH_BEYOND = 1 / 8
@@ -36,11 +37,17 @@ _HEAD_BYTES_MAX = 5
 
 
 class DrainRate:
-    """A receiver's throughput, as an exponentially weighted moving average."""
+    """A receiver's throughput, as an exponentially weighted moving average.
 
-    __slots__ = ("_bytes", "_records", "_since", "bytes_per_ms", "records_per_ms")
+    Attributes:
+        is_bursty: Whether to weight samples by their duration. Upstream of a rate limit, records
+            end in short bursts that say nothing about the throughput.
+    """
+
+    __slots__ = ("_bytes", "_records", "_since", "bytes_per_ms", "is_bursty", "records_per_ms")
 
     def __init__(self, now_ms: int) -> None:
+        self.is_bursty = False
         self.records_per_ms = 0.0
         self.bytes_per_ms = 0.0
         self._records = 0
@@ -53,8 +60,9 @@ class DrainRate:
         self._bytes += size
         elapsed = now_ms - self._since
         if elapsed >= _SAMPLE_MS:
-            self.records_per_ms += _WEIGHT * (self._records / elapsed - self.records_per_ms)
-            self.bytes_per_ms += _WEIGHT * (self._bytes / elapsed - self.bytes_per_ms)
+            weight = min(1, elapsed / _BURSTY_MS) if self.is_bursty else _WEIGHT
+            self.records_per_ms += weight * (self._records / elapsed - self.records_per_ms)
+            self.bytes_per_ms += weight * (self._bytes / elapsed - self.bytes_per_ms)
             self._records = self._bytes = 0
             self._since = now_ms
 

@@ -302,6 +302,7 @@ class IncomingLanes:
         waiting = lane.waiting_records, lane.waiting_bytes
         reach, room, promised = self._owner.within_reach, self._room, credit.promised_records
         idle = not lane.open
+        credit.drain.is_bursty = self._owner.stage.queue_records is not None
         renewed = credit.renew(*waiting, room, reach=reach, idle=idle, speaks=speaks)
         self._promised += credit.promised_records - promised
         if credit.short:
