@@ -8,8 +8,10 @@ from conveyor_cli.dev.project import find
 from conveyor_cli.dev.proposal import proposed
 from conveyor_cli.dev.screen import Screen
 from conveyor_config import load_manifests
+from conveyor_grpc.convert.policy_reports import policy_messages
 from conveyor_grpc.wire.admin_pb2 import PipelineStatusResponse, StageStatus
 from conveyor_grpc.wire.sidecar_pb2 import StageCounters
+from conveyor_sdk.carrier.policy_report import Impact, PolicyReport
 
 SERVICE = "from conveyor_sdk import sink\n\n\n@sink\ndef {}(value): ...\n"
 PIPELINE = "apiVersion: conveyor/v1\nkind: Pipeline\n"
@@ -47,6 +49,26 @@ def test_services_are_joined_in_their_order(tmp_path: Path) -> None:
     (pipeline,) = load_manifests([manifest]).pipelines
     assert pipeline.name == "my-shop"
     assert [stage.id for stage in pipeline.spec.stages] == ["orders", "priced", "rounded", "sales"]
+
+
+def test_changes_of_policies_are_shown_once(capsys: pytest.CaptureFixture[str]) -> None:
+    idle = PolicyReport("rateLimit", "ok", "not reached")
+    reached = PolicyReport("rateLimit", "throttling", "reached", Impact.SLOWS)
+    running = PolicyReport("canary", "running", "gets 10%")
+    failed = PolicyReport("canary", "rolled-back", "failed", Impact.WARNING, "deploy a fix")
+    with Screen() as screen:
+        for reports in [(idle, running), (reached, running), (idle, failed), (reached, failed)]:
+            stage = StageStatus(stage="score", policies=policy_messages(reports))
+            status = PipelineStatusResponse(stages=[stage])
+            status.summary.phase = "Running"
+            screen.show([status])
+
+    lines = capsys.readouterr().out.splitlines()
+    assert [line.partition("stage score: ")[2] for line in lines if "score" in line] == [
+        "gets 10% (canary: running)",
+        "reached (rateLimit: throttling)",
+        "failed; deploy a fix (canary: rolled-back)",
+    ]
 
 
 def test_an_error_is_shown_until_it_is_overcome(capsys: pytest.CaptureFixture[str]) -> None:

@@ -20,7 +20,9 @@ from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_operations.overview.breakers import open_breaker
 from conveyor_operations.overview.data import rate_of
 from conveyor_operations.overview.figures import count, dead_letters_command
+from conveyor_operations.overview.policies import policies_of, policy_sentence
 from conveyor_operations.overview.why import WAITS_FOR_SECRET, WAITS_FOR_TABLES, is_stuck
+from conveyor_sdk.carrier.policy_report import Impact
 
 if TYPE_CHECKING:
     from rich.live import Live
@@ -43,6 +45,7 @@ class Screen:
         self._live: Live | None = None
         self._names: dict[str, str] = {}
         self._told: dict[str, _LastStatus] = {}
+        self._policy_states: dict[tuple[str, ...], str] = {}
 
     def __enter__(self) -> Screen:
         if self._console.is_terminal:
@@ -80,6 +83,9 @@ class Screen:
 
     def show(self, pipelines: Sequence[wire.PipelineStatusResponse]) -> None:
         """Show the current status of the pipelines."""
+        for one in pipelines:
+            if one.summary.phase == "Running":
+                self._say_policies(one)
         if self._live is not None:
             rows = [_row(one) for one in pipelines]
             # The terminal echoes ^C after the last line, so that line must be short.
@@ -95,6 +101,17 @@ class Screen:
         """Print each pipeline's final counts."""
         for one in pipelines:
             self._say_status(one, f"in this run: {_numbers(one)}")
+
+    def _say_policies(self, status: wire.PipelineStatusResponse) -> None:
+        """Print each step of a canary, and a policy that starts to warn or to slow its stage."""
+        for stage in status.stages:
+            for report in policies_of(stage):
+                key = (status.pipeline, stage.stage, report.policy, report.subject)
+                # The status line already shows a policy that blocks its stage.
+                matters = report.policy == "canary" or Impact.NONE < report.impact < Impact.BLOCKS
+                if matters and self._policy_states.get(key) != report.state:
+                    self._policy_states[key] = report.state
+                    self._say_status(status, shown(policy_sentence(stage, report)))
 
     def _say_status(self, status: wire.PipelineStatusResponse, text: str) -> None:
         self.say(status.pipeline.removeprefix("default/"), text)
