@@ -652,6 +652,7 @@ class Reader:
         if self._tables.used and (blocked or self._tables.full):
             return  # A few tables fill the budget, so withholding credit in records is not enough.
         room = 0 if blocked else self._records_max - held - credit.promised_records
+        credit.drain.is_bursty = self.stage.queue_records is not None
         if credit.renew(0, 0, room, idle=not held and not blocked, reach=self.stage.queue_records):
             self._context.emit(
                 GrantSourceCredit(self.key, stream, credit.records_limit, credit.bytes_limit)
