@@ -17,6 +17,8 @@ from conveyor_sidecar.core.timers import Timer
 _GROWTH = 4
 _SHOWN_MS = 5_000
 """How long a wait is still reported, because heartbeats only sample the state."""
+_DRAIN_MS = 20_000
+"""How long a scheduled checkpoint waits for the records in flight."""
 
 
 class Pause(NamedTuple):
@@ -60,6 +62,7 @@ class Throttle:
         self._took_ms = (0, 0)
         self._waited_ms: int | None = None
         self._permits = 0
+        self._gets_tables = False
 
     def keep_ms(self, is_behind: bool) -> int:
         """Return how long permits last. If records wait for a call to end, so do their permits."""
@@ -70,6 +73,7 @@ class Throttle:
     def allowance(self, records_max: int, has_tables: bool) -> int:
         """Return the most records for a call now. With 0, `wake` is called later."""
         now_ms, share, limit = self._context.now_ms, self.share, self.stage.rate_limit
+        self._gets_tables = has_tables
         due_ms: int | None
         if (due_ms := self._paused_until_ms) <= now_ms:
             if share is None or limit is None:
@@ -133,6 +137,17 @@ class Throttle:
                 peaks={"remaining_seconds": (until_ms - now_ms) / 1000},
             )
         if share is None or limit is None:
+            is_held = self._is_blocked() and now_ms - self.called_ms > _DRAIN_MS
+            if is_held and self._gets_tables and self.stage.queue_records:
+                yield PolicyReport(
+                    policy="rateLimit",
+                    state="holding-tables",
+                    message="whole tables wait upstream of a rate limit, so checkpoints cannot "
+                    "drain them and a restart redelivers all their rows",
+                    impact=Impact.WARNING,
+                    remedy="have the source emit single records or smaller tables, for example "
+                    "by putting a per-record transform directly after it",
+                )
             return
         name = f"the rate limit of {limit.text}"
         if limit.group and 0 < share.grant.per_second < limit.per_second:
