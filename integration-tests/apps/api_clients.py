@@ -10,7 +10,7 @@ from conveyor_sdk import Busy, run, sink, source
 @source(bounded=True, stable_offsets=True)
 async def numbers(resume, ctx):
     for number in range(resume or 0, int(ctx.config["count"])):
-        yield number, number + 1
+        yield number, number
 
 
 @sink(concurrency=4)

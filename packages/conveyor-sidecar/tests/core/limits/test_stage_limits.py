@@ -151,7 +151,12 @@ def test_a_limit_holds_through_a_failover(instances: int, rate: float, hot: floa
     assert 0.95 <= (written + sum(fleet.run(9))) / (10 * rate) <= 1.02
 
 
-@pytest.mark.parametrize("seeds", [4, pytest.param(100, marks=pytest.mark.long)])
-def test_limits_keep_order_and_delivery_under_faults(seeds: int) -> None:
-    outcomes = map(simulator.run, LIMITED_SEEDS[:seeds])
-    assert {one.seed: one.problem for one in outcomes if one.problem} == {}
+@pytest.mark.parametrize(
+    "seed",
+    [
+        *LIMITED_SEEDS[:4],
+        *(pytest.param(one, marks=pytest.mark.long) for one in LIMITED_SEEDS[4:100]),
+    ],
+)
+def test_limits_keep_order_and_delivery_under_faults(seed: int) -> None:
+    assert simulator.run(seed).problem == ""
