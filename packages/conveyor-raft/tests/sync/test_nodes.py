@@ -134,6 +134,7 @@ from conveyor_raft import *
 def size(state):
     return len(state)
 
+config = RaftConfig(node_id=1, data_dir="d", propose_timeout_ms=60000, disk_stall_timeout_ms=60000)
 node = {}.start()
 node.propose(KeyValueCommand.put("a", b""))
 print(node.read(size), flush=True)
@@ -152,11 +153,8 @@ print(os.wait()[1], node.read(size))
 @pytest.mark.parametrize(
     ("node", "output"),
     [
-        ("SharedRaftNode(RaftConfig(node_id=1, data_dir='d'), KeyValueStateMachine)", "1\n0 2\n"),
-        (
-            "SyncRaftNode(RaftConfig(node_id=1, data_dir='d'), KeyValueStateMachine())",
-            "1\nTrue\n0 1\n",
-        ),
+        ("SharedRaftNode(config, KeyValueStateMachine)", "1\n0 2\n"),
+        ("SyncRaftNode(config, KeyValueStateMachine())", "1\nTrue\n0 1\n"),
     ],
     ids=["shared", "sync"],
 )

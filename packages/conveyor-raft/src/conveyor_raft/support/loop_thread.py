@@ -7,6 +7,7 @@ import os
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import CancelledError, Future
+from contextlib import suppress
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -14,6 +15,15 @@ T = TypeVar("T")
 
 class LoopClosed(RuntimeError):  # noqa: N818 - named like the errors of this package
     """The loop was closed before the call, which therefore did not start."""
+
+
+class _Loop(asyncio.SelectorEventLoop):
+    """An event loop that can be closed while the interpreter exits."""
+
+    async def shutdown_default_executor(self, *args: Any, **kwargs: Any) -> None:
+        # This needs a new thread, which Python 3.12 refuses at exit. `close` also stops the pool.
+        with suppress(RuntimeError):
+            await super().shutdown_default_executor(*args, **kwargs)
 
 
 class LoopThread:
@@ -40,7 +50,7 @@ class LoopThread:
         def main() -> None:
             try:
                 # The application's event loop policy, such as uvloop's, does not apply here.
-                with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+                with asyncio.Runner(loop_factory=_Loop) as runner:
                     runner.run(serve())
             except OSError as error:  # A new loop needs file descriptors.
                 started.set_exception(error)

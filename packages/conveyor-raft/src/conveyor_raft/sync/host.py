@@ -62,12 +62,12 @@ class Host:
     async def serving(self, directory: Path) -> AsyncIterator[None]:
         """Listen during the block, and then let the calls in progress finish."""
         loop = asyncio.get_running_loop()
-        with socket.socket(socket.AF_UNIX) as listener:
+        # The address must stay valid, because Python 3.13 unlinks it when the server closes.
+        with socket.socket(socket.AF_UNIX) as listener, socket_address(directory) as address:
             try:
                 (directory / "socket").unlink(missing_ok=True)
-                with socket_address(directory) as address:
-                    listener.bind(address)
-                    server = await loop.create_unix_server(self._accept, sock=listener)
+                listener.bind(address)
+                server = await loop.create_unix_server(self._accept, sock=listener)
             except OSError as error:
                 raise refusal(directory, error) from error
             own_descriptor(listener.fileno())
