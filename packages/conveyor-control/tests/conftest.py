@@ -95,7 +95,10 @@ async def store(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator
             rhythm = {"heartbeat_interval_ms": 20, "election_timeout_min_ms": 100}
             cluster = memory_cluster(3, KeyValueStateMachine, **rhythm, election_timeout_max_ms=200)
             nodes = await stack.enter_async_context(cluster)
-            leader = await wait_for_leader(nodes)
+            await wait_for_leader(nodes, 60)
+            for node in nodes:  # A stall must not depose the node that the store writes to.
+                await node.reconfigure(election_timeout_min_ms=5000, election_timeout_max_ms=6000)
+            leader = await wait_for_leader(nodes, 60)
             follower = next(node for node in nodes if node is not leader)
             backend = RaftStore(leader)
             if request.param != "raft":

@@ -18,7 +18,7 @@ WORKERS = """
 import multiprocessing, pathlib
 from conveyor_control import SyncLocks
 
-locks, file = SyncLocks("store"), pathlib.Path("count")
+locks, file = SyncLocks("store", ttl=60), pathlib.Path("count")
 
 def increment(_):
     assert not inherited.is_held()
