@@ -15,6 +15,7 @@ from conveyor_sidecar.core.table import Stage
 from conveyor_sidecar.core.timers import Timer
 
 _GROWTH = 4
+_GROWTH_MS = 500
 _SHOWN_MS = 5_000
 """How long a wait is still reported, because heartbeats only sample the state."""
 _DRAIN_MS = 20_000
@@ -57,7 +58,8 @@ class Throttle:
         self._context = context
         self._wake = wake
         self._is_blocked = is_blocked
-        self._call_rows = self._reach_min = 0
+        self._call_rows = self._reach_min = self._busy_ms = 0
+        self._sampled_ms = context.now_ms
         self._timer: Timer | None = None
         self._took_ms = (0, 0)
         self._waited_ms: int | None = None
@@ -100,8 +102,13 @@ class Throttle:
     def took(self, took_ms: int) -> None:
         """Note the duration of a call."""
         self._took_ms = (self._took_ms[1], took_ms)
+        self._busy_ms += took_ms
+        if (elapsed_ms := self._context.now_ms - self._sampled_ms) < _GROWTH_MS:
+            return
+        is_idle = 2 * self._busy_ms < elapsed_ms  # Larger calls would only lengthen the queues.
+        self._busy_ms, self._sampled_ms = 0, self._context.now_ms
         # Calls may grow until a limit pushes back, which it never does if a filter precedes it.
-        if self._has_waited or self._is_blocked():
+        if is_idle or self._has_waited or self._is_blocked():
             self._reach_min = 0
         else:
             self._reach_min = max(self._reach_min, _GROWTH * self._call_rows)
