@@ -42,7 +42,12 @@ class Written(str):
 
 
 STAGES = [
-    {"id": "a", "source": "a", "watermark": {"maxOutOfOrderness": "5s", "idleTimeout": "1m"}},
+    {
+        "id": "a",
+        "source": "a",
+        "watermark": {"maxOutOfOrderness": "5s", "idleTimeout": "1m"},
+        "rebalance": {"delay": "1s", "maxMoves": 2, "every": "1m", "freeze": True},
+    },
     {
         "id": "b",
         "lookup": "b",
@@ -57,6 +62,14 @@ STAGES = [
         "retry": {"attempts": 5, "backoff": "1s", "max": "1h", "jitter": 0.2},
         "circuitBreaker": {"enabled": True, "failures": 5, "hold": "1m"},
         "retryBudget": {"ratio": 0.5, "minPerSecond": 5},
+        "autoscale": {
+            "min": 1,
+            "max": 100,
+            "utilization": 0.5,
+            "catchUp": "5m",
+            "window": "30s",
+            "scaleDownAfter": "5m",
+        },
         "slowStart": {"window": "1m"},
         "config": {"x": "y"},
         "timeout": "30s",
