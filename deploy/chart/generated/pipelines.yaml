@@ -230,7 +230,8 @@ spec:
                         hold:
                           type: string
                           description: 'Interval at which an open breaker dead-letters some records, in case the records are
-                            at fault and not the service. Range: 1s to 366d. Default: 1m.'
+                            at fault and not the service. Defaults to 1m, or to 30m if the instance has processed no record
+                            since its service started, as after a bad deploy. Range: 1s to 366d.'
                           pattern: ^\s*([0-9]{1,15}(\.0{1,6})?ms|[0-9]{1,15}(\.[0-9]{1,6})?(s|m|h|d))\s*$
                     retryBudget:
                       type: object

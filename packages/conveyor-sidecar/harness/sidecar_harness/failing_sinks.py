@@ -71,6 +71,11 @@ class FailingSinks:
             )
             self._handle(name, events.TableChanged(table.Table(self._revision, {"p": pipeline})))
 
+    def deploy(self) -> None:
+        """Replace the service's process at every instance."""
+        for name in sorted(self._engines.keys() - {_SOURCE}):
+            self._handle(name, events.ServiceUp(name, 2))
+
     def run(self, seconds: int, per_second: int = 0, at_once: int = 0) -> None:
         """Let time pass while the source offers more records."""
         self.offered += at_once

@@ -7,6 +7,9 @@ from pydantic import Field
 from conveyor_registry.model.policies import ManifestPart
 from conveyor_registry.model.units import Count, DurationMs, Flag, Ratio, Within, format_duration
 
+HOLD_DEFAULT_MS = 60_000
+DEPLOY_HOLD_DEFAULT_MS = 1_800_000
+
 
 class CircuitBreakerPolicy(ManifestPart):
     """When a failing stage stops and holds its records instead of dead-lettering them."""
@@ -15,16 +18,21 @@ class CircuitBreakerPolicy(ManifestPart):
     """If false, every record that runs out of attempts is dead-lettered, even during an outage."""
     failures: Annotated[Count, Field(ge=1, le=100_000)] = 10
     """Number of consecutive records that may run out of attempts without opening the breaker."""
-    hold_ms: Annotated[DurationMs, Within("1s", "366d")] = 60_000
+    hold_ms: Annotated[DurationMs, Within("1s", "366d")] | None = None
     """Interval at which an open breaker dead-letters some records, in case the records are at fault
-    and not the service.
+    and not the service. Defaults to 1m, or to 30m if the instance has processed no record since its
+    service started, as after a bad deploy.
     """
+
+    def release_interval_ms(self, *, has_worked: bool = True) -> int:
+        """Return the effective `hold`, given whether the service has processed any record."""
+        return self.hold_ms or (HOLD_DEFAULT_MS if has_worked else DEPLOY_HOLD_DEFAULT_MS)
 
     def describe(self) -> str:
         """Summarize the policy for `conveyor plan`."""
         if not self.enabled:
             return "disabled, so an outage dead-letters records"
-        hold = format_duration(self.hold_ms)
+        hold = format_duration(self.release_interval_ms())
         return f"opens after {self.failures} consecutive failures and holds records for {hold}"
 
 

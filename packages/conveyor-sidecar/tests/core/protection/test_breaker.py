@@ -54,6 +54,23 @@ def test_an_outage_stops_the_stage_until_a_probe_succeeds(
     recovers(sinks)
 
 
+@pytest.mark.parametrize(("instances", "keys"), [(1, 0), (3, 0), (3, 4)])
+def test_a_bad_deploy_is_held_for_half_an_hour(instances: int, keys: int) -> None:
+    sinks = FailingSinks(instances, keys)
+    sinks.run(2, at_once=50)
+    sinks.deploy()
+    sinks.fails = lambda *_: True
+    sinks.run(29 * 60, at_once=50)
+    recovers(sinks)
+
+
+def test_bad_records_at_the_start_are_released_too() -> None:
+    sinks = FailingSinks()
+    sinks.fails = lambda *_: True
+    sinks.run(31 * 60, at_once=50)
+    assert len(sinks.dead) == 50
+
+
 def test_a_probe_that_hangs_does_not_keep_the_breaker_open() -> None:
     recovers(in_outage(FailingSinks(how="hang", timeout_ms=100), seconds=50, per_second=1))
 

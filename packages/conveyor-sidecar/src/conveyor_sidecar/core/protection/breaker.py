@@ -12,7 +12,7 @@ instances, which may have recovered. It closes in one of two ways:
 
 At the end of the input or on an ordered key, no other record may be available, and bad records look
 exactly like an outage. The breaker therefore *releases* some to the dead letters after each
-`hold_ms`.
+`hold`, which is longer for a service that has never worked.
 """
 
 from __future__ import annotations
@@ -69,7 +69,8 @@ class Breaker:
         self, context: EngineContext, owner: BreakerOwner, waiting: WaitingRecords
     ) -> None:
         self._evidence, self.outage = context.suspended_breakers.pop(owner.key, (Evidence(0), None))
-        self.is_watching = self.outage is not None or not self._evidence.is_clear
+        self.is_watching = True
+        self._has_worked = False
         self._context = context
         self._owner = owner
         self._waiting = waiting
@@ -93,10 +94,16 @@ class Breaker:
     def update(self, policy: CircuitBreakerPolicy | None, instances: int) -> None:
         """Apply the stage's current policy, which is None if the breaker is disabled."""
         self._policy, self._instances = policy, max(1, instances)
+        self.is_watching = True
         if policy is not None:
             self._evidence.threshold = policy.failures
         elif self.outage is not None:
             self._close("it was disabled")
+
+    def service_started(self) -> None:
+        """Note a new process of the service, which may be a bad deploy or its fix."""
+        self._has_worked, self.is_watching = False, True
+        self.end_wait()
 
     def review(self, tracked: TrackedFrame, failures: tuple[Failure, ...]) -> tuple[Failure, ...]:
         """Learn from a valid response, and return its failures with the held ones as `BUSY`."""
@@ -203,13 +210,15 @@ class Breaker:
         """Return whether to hold the records at `final`, the faults without attempts left."""
         policy, frame, now_ms = self._policy, tracked.frame, self._context.now_ms
         if policy is None:
+            self.is_watching = False
             return False
         stage = self._owner.stage
-        if now_ms - self._failed_ms > stage.retry.backoff_max_ms + policy.hold_ms:
+        if now_ms - self._failed_ms > stage.retry.backoff_max_ms + policy.release_interval_ms():
             self._evidence.explained = 0  # Those records have left for other instances.
         if faults:
             self._failed_ms, self._reason = now_ms, next(iter(faults.values())).reason
         handled = _handled(tracked, failures)
+        self._has_worked |= bool(handled)
         self._weigh(tracked, handled, faults)
         if self.outage is not None:
             self.outage.probes += 1
@@ -221,7 +230,9 @@ class Breaker:
         # A record that was found to be bad says nothing about the service.
         if self.outage is not None and faults and (holds or not final):
             self._probe_failed(self.outage, policy, frame)
-        self.is_watching = self.outage is not None or not self._evidence.is_clear
+        self.is_watching = not (
+            self.outage is None and self._evidence.is_clear and self._has_worked
+        )
         return holds
 
     def _weigh(
@@ -317,7 +328,8 @@ class Breaker:
 
     def _release_if_due(self, outage: Outage, policy: CircuitBreakerPolicy) -> None:
         now_ms = self._context.now_ms
-        if now_ms - outage.released_ms < policy.hold_ms:
+        hold_ms = policy.release_interval_ms(has_worked=self._has_worked)
+        if now_ms - outage.released_ms < hold_ms:
             return
         outage.released_ms = now_ms
         outage.releases += 1
@@ -330,9 +342,7 @@ class Breaker:
         room = min(self._read_ahead, self._context.options.stage_records_max) // (
             2 * self._instances
         )
-        is_tail = now_ms - outage.input_ms >= policy.hold_ms / 2 and rows <= min(
-            TAIL_ROWS_MAX, room
-        )
+        is_tail = now_ms - outage.input_ms >= hold_ms / 2 and rows <= min(TAIL_ROWS_MAX, room)
         if is_tail and not outage.has_released_tail:
             outage.has_released_tail, outage.quota = True, max(outage.quota, rows)
         self._note(
@@ -367,7 +377,7 @@ class Breaker:
 
 
 def _probe_max_ms(policy: CircuitBreakerPolicy) -> int:
-    return min(PROBE_MAX_MS, policy.hold_ms // 4)
+    return min(PROBE_MAX_MS, policy.release_interval_ms() // 4)
 
 
 def _is_fault(tracked: TrackedFrame, failure: Failure) -> bool:

@@ -227,8 +227,8 @@ class Calls:
         self._process = process
         concurrency = max(1, service.concurrency_max)
         is_probe = self.breaker.outage is not None
-        if is_probe and service is not self._service:
-            self.breaker.end_wait()  # The service has restarted, perhaps with a fix.
+        if service is not self._service:
+            self.breaker.service_started()
         self._service, self._pace.timeout_ms = service, self._owner.stage.timeout_ms
         batch = self._owner.stage.batch
         records_max = min(batch.records, service.batch_records_max or batch.records)
