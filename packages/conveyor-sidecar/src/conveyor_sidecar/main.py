@@ -58,6 +58,9 @@ ADVERTISE_ADDRESS          Host at which other sidecars reach this one.
                            Default: the local address that routes to a router.
 WORKERS                    Number of processes; each can use one CPU core.
                            Default: 1
+CONVEYOR_ZONE              Zone of this sidecar, which its edges prefer.
+                           Default: none
+CONVEYOR_WEIGHT            Relative capacity of its instances. Default: 1
 METRICS_PORT               Port for Prometheus metrics, /healthz and /readyz.
                            Default: none
 LISTEN_HOST                Address to bind. Default: see CONVEYOR_INSECURE.
