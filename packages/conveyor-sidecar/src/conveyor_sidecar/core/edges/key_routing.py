@@ -68,9 +68,9 @@ class KeyRouting:
     def __init__(self, outliers: Outliers, on_ejected: Callable[[int, str], None]) -> None:
         self.is_active = False
         self.weights: Mapping[int, int] | None = None
-        self._weights = self.weights
+        self._weights: Mapping[int, int] | None = None
         self.split: CanarySplit | None = None
-        self._split = self.split
+        self._split: CanarySplit | None = None
         self._home = self._fallback = key_owner((), None)
         self._outliers = outliers
         self._on_ejected = on_ejected
