@@ -6,16 +6,14 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Protocol
 
-import msgspec
-
 from conveyor_connectors.kafka.registry import PREFIX_BYTES, NotRegisteredError, Registry
+from conveyor_connectors.queues.payloads import checked_json
 from conveyor_sdk import Busy
 from conveyor_sdk.values import json_text
 from conveyor_sdk.values.json_forms import fault_in
 
 UNKNOWN_S = 5.0
 """How long the decoder assumes that an ID which the registry lacks stays unknown."""
-_validate = msgspec.json.Decoder(msgspec.Raw).decode
 
 
 class Codec(Protocol):
@@ -41,21 +39,6 @@ def codec_for(kind: str, schema: str, references: Mapping[str, str], message: st
     from conveyor_connectors.kafka.protobuf import ProtobufCodec  # noqa: PLC0415
 
     return ProtobufCodec(schema, references, message)
-
-
-def checked_json(data: bytes) -> bytes:
-    """Return the data if it is JSON.
-
-    Raises:
-        ValueError: It is not.
-    """
-    try:
-        _validate(data)
-        if not data.isascii():  # msgspec does not look into the strings that it skips.
-            data.decode()
-    except (ValueError, RecursionError) as error:
-        raise ValueError(f"is not JSON: {error}") from None
-    return data
 
 
 class Decoder:

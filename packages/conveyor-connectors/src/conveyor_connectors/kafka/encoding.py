@@ -6,8 +6,9 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from conveyor_connectors.kafka.decoding import checked_json, codec_for
+from conveyor_connectors.kafka.decoding import codec_for
 from conveyor_connectors.kafka.registry import NotRegisteredError, Registry, Schema, prefix_for
+from conveyor_connectors.queues.payloads import checked_json
 from conveyor_sdk import Busy
 
 REFRESH_S = 60.0

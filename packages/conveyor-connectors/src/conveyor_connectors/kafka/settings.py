@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Annotated, Literal, Self
 
 from pydantic import AfterValidator, model_validator
 
-from conveyor_connectors.connector import Settings
-from conveyor_connectors.fields import Flag, Mark, Secret
+from conveyor_connectors.fields import Mark, Secret
 from conveyor_connectors.http.settings import ClientSettings, Url
 from conveyor_connectors.policy import Forbidden
+from conveyor_connectors.queues.settings import TlsSettings
 from conveyor_connectors.stage import Stage
 from conveyor_sdk.errors import Busy
 
@@ -74,7 +74,7 @@ class RegistrySettings(ClientSettings):
     """The base URL of the API, such as `http://registry:8081`."""
 
 
-class ClusterSettings(Settings):
+class ClusterSettings(TlsSettings):
     """How to connect to a Kafka cluster."""
 
     brokers: Annotated[str, AfterValidator(_check_brokers), Mark.ADDRESS]
@@ -85,23 +85,11 @@ class ClusterSettings(Settings):
     """The SASL password."""
     mechanism: Literal["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"] = "PLAIN"
     """The SASL mechanism. Without `tls`, `PLAIN` sends the password in plaintext."""
-    tls: Flag | None = None
-    """Whether to use TLS. Defaults to true if `ca` or `certificate` is given."""
-    ca: Annotated[str | None, Mark.ADVANCED] = None
-    """Certificates in PEM format to trust instead of the system's, such as `${file:ca.pem}`."""
-    certificate: Annotated[str | None, Mark.ADVANCED] = None
-    """The client's certificate in PEM format, for mutual TLS."""
-    private_key: Annotated[Secret | None, Mark.ADVANCED] = None
-    """The unencrypted key of `certificate`, in PEM format."""
 
     @model_validator(mode="after")
     def _check_credentials(self) -> Self:
         if (self.username is None) != (self.password is None):
             raise ValueError("give username and password together")
-        if (self.certificate is None) != (self.private_key is None):
-            raise ValueError("give certificate and privateKey together")
-        if self.tls is False and (self.ca, self.certificate) != (None, None):
-            raise ValueError("ca and certificate need tls: true")
         return self
 
     def client(self, stage: Stage, options: Mapping[str, str]) -> Client:
@@ -119,8 +107,7 @@ class ClusterSettings(Settings):
         return Client("kafka", self.brokers, config, lambda: _resolve(stage, addresses))
 
     def _security(self) -> dict[str, str]:
-        uses_tls = self.tls or (self.ca, self.certificate) != (None, None)
-        protocol = "SSL" if uses_tls else "PLAINTEXT"
+        protocol = "SSL" if self.uses_tls else "PLAINTEXT"
         config = {
             "security.protocol": protocol if self.username is None else f"SASL_{protocol}",
             "sasl.mechanism": None if self.username is None else self.mechanism,

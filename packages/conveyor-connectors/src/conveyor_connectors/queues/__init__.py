@@ -1,0 +1,1 @@
+"""What the connectors for message queues share."""
