@@ -79,6 +79,7 @@ connectorHostDefaults:
     write: []
     connect: []
     listen: []
+    commands: {}
     cloudIdentity: false
   # Labels for the `match.labels` of stages.
   labels: {}

@@ -10,11 +10,12 @@ firm boundary is therefore the operating system's: file permissions and a networ
 from __future__ import annotations
 
 import ipaddress
+import shlex
 import socket
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-from pydantic import field_validator
+from pydantic import Field, field_validator
 
 from conveyor_registry.model.addresses import reason_against
 from conveyor_registry.model.policies import ManifestPart
@@ -46,6 +47,10 @@ class Policy(ManifestPart):
     """
     listen: tuple[str, ...] = ()
     """Addresses that connectors may listen on, as `HOST:PORT`, where `*` matches any characters."""
+    commands: dict[str, str] = Field(default_factory=dict)
+    """Programs that connectors may run, such as Singer taps: a command line for each name. It is
+    split into words without a shell. The policy does not limit what a program accesses.
+    """
     cloud_identity: Flag = False
     """Whether connectors may use the machine's own cloud credentials, such as an instance role."""
 
@@ -57,6 +62,25 @@ class Policy(ManifestPart):
             if not host or not (port == "*" or port.isdecimal()):
                 raise ValueError(f"{entry!r} is not HOST:PORT; write it like db:5432 or db:*")
         return entries
+
+    @field_validator("commands")
+    @classmethod
+    def _check_commands(cls, commands: dict[str, str]) -> dict[str, str]:
+        for name, line in commands.items():
+            if not shlex.split(line):
+                raise ValueError(f"the command {name!r} is empty; write the path of its program")
+        return commands
+
+    def command(self, name: str) -> list[str]:
+        """Return the program and arguments of a command. A relative path is made absolute.
+
+        Raises:
+            Forbidden: It is not in `commands`.
+        """
+        if name not in self.commands:
+            raise Forbidden(_denied(f"run {name}", "commands"))
+        program, *arguments = shlex.split(self.commands[name])
+        return [str(Path(program).absolute()) if "/" in program else program, *arguments]
 
     def offers(self, name: str) -> bool:
         """Return whether the host may run a connector type."""

@@ -37,6 +37,10 @@ class Case:
         """
         raise NotImplementedError(f"{type(self).__name__} must define create(self, place)")
 
+    def commands(self) -> dict[str, str]:
+        """Return the policy's `commands`, for a connector that runs programs."""
+        return {}
+
     @contextmanager
     def interrupt(self, place: Place, *, silently: bool = False) -> Iterator[None]:
         """Make the server unavailable inside the block. Override it if a relay cannot do that.

@@ -47,12 +47,14 @@ class Sidecar:
         stdout: The file that receives the standard output of worker processes.
         ingress: Receives the records of push sources.
         reasons: The text of every failure so far.
+        commands: The `commands` of the default policy. Initially empty.
     """
 
     def __init__(self, directory: Path, *, state: Path | None = None, timeout: float = 45) -> None:
         self.state = state or directory / ".state"
         self.ingress = Ingress()
         self.reasons: list[str] = []
+        self.commands: dict[str, str] = {}
         self._directory, self._timeout = directory, timeout
         self._numbers = itertools.count()
 
@@ -145,6 +147,7 @@ class Sidecar:
             write=(str(self._directory), *buckets),
             connect=("localhost:*",),
             listen=("localhost:*",),
+            commands=self.commands,
         )
         socket = self._temporary / f"{next(self._numbers)}.sock"
         return WorkerSpec((stage,), policy, str(self.state), str(socket))

@@ -55,6 +55,7 @@ class Trial:
             self._resources = stack.enter_context(ExitStack())
             state = self.directory / "state"
             sidecar = Sidecar(self._allowed, state=state, timeout=self.case.timeout)
+            sidecar.commands = self.case.commands()
             self.sidecar = stack.enter_context(sidecar)
             self.place = self.new_place()
             self._stack = stack.pop_all()
