@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime, timedelta
-from ipaddress import ip_address
 from pathlib import Path
 
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
+from harness.servers.certificates import self_signed
 
 USERS = ("sink", "source", "stranger", "connector", "checker")
 """The SASL/PLAIN users. They have no ACLs at first."""
@@ -41,20 +37,8 @@ def settings(certificate: Path) -> dict[str, str]:
 
 
 def _write_keystore(certificate: Path) -> Path:
-    key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "test broker")])
-    now, day = datetime.now(UTC), timedelta(days=1)
-    loopback = x509.SubjectAlternativeName([x509.IPAddress(ip_address("127.0.0.1"))])
-    signed = (
-        x509.CertificateBuilder(name, name, key.public_key(), 1, now - day, now + day)
-        .add_extension(loopback, critical=False)
-        .sign(key, hashes.SHA256())
-    )
-    pem = serialization.Encoding.PEM
-    certificate.write_bytes(signed.public_bytes(pem))
-    private = key.private_bytes(
-        pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    )
+    signed, key = self_signed(certificate.parent)
+    signed.replace(certificate)
     keystore = certificate.with_name("keystore.pem")
-    keystore.write_bytes(private + signed.public_bytes(pem))
+    keystore.write_bytes(key.read_bytes() + certificate.read_bytes())
     return keystore

@@ -5,10 +5,11 @@ from __future__ import annotations
 import ssl
 import tempfile
 from collections.abc import Mapping
+from datetime import datetime
 from typing import Annotated, Literal, NamedTuple, Self
 from urllib.parse import unquote, urlsplit
 
-from pydantic import model_validator
+from pydantic import AfterValidator, model_validator
 
 from conveyor_connectors.connector import Settings
 from conveyor_connectors.fields import Flag, Mark, Secret
@@ -49,6 +50,26 @@ def parse_url(url: str, ports: Mapping[str, int]) -> Address:
         raise ValueError(f"{expected}, without options")
     path = unquote(parts.path[1:])
     return Address(parts.scheme, parts.hostname, port or ports[parts.scheme], path)
+
+
+def parsed_start(text: str) -> str | datetime:
+    """Return `earliest`, `latest` or a time, or raise `ValueError`."""
+    if text in ("earliest", "latest"):
+        return text
+    try:
+        if (moment := datetime.fromisoformat(text)).tzinfo is not None:
+            return moment
+    except ValueError:
+        pass
+    raise ValueError("expected earliest, latest, or a time with a zone like 2026-01-31T12:00:00Z")
+
+
+def _check_start(text: str) -> str:
+    parsed_start(text)
+    return text
+
+
+Start = Annotated[str, AfterValidator(_check_start)]
 
 
 class TlsSettings(Settings):

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import datetime
 from typing import TYPE_CHECKING, Annotated, Literal, Self
 
-from pydantic import AfterValidator, Field, model_validator
+from pydantic import Field, model_validator
 
 from conveyor_connectors.connector import Connector, ConnectorType, Finding
 from conveyor_connectors.fields import Flag, Mark
@@ -19,6 +18,7 @@ from conveyor_connectors.kafka.settings import (
     Topic,
     options_among,
 )
+from conveyor_connectors.queues.settings import Start, parsed_start
 from conveyor_connectors.stage import Stage
 
 if TYPE_CHECKING:
@@ -29,22 +29,6 @@ _OPTIONS = options_among(
     *("fetch.min.bytes", "fetch.max.bytes", "fetch.wait.max.ms", "max.partition.fetch.bytes"),
     *("queued.min.messages", "queued.max.messages.kbytes"),
 )
-
-
-def _parsed_start(text: str) -> str | datetime:
-    if text in ("earliest", "latest"):
-        return text
-    try:
-        if (moment := datetime.fromisoformat(text)).tzinfo is not None:
-            return moment
-    except ValueError:
-        pass
-    raise ValueError("expected earliest, latest, or a time with a zone like 2026-01-31T12:00:00Z")
-
-
-def _check_start(text: str) -> str:
-    _parsed_start(text)
-    return text
 
 
 class KafkaSource(ClusterSettings, Connector):
@@ -80,7 +64,7 @@ class KafkaSource(ClusterSettings, Connector):
     """The format of the keys. A decoded key is its JSON, without quotes if it is a string."""
     registry: RegistrySettings | None = None
     """The schema registry, for `avro` and `protobuf`."""
-    start: Annotated[str, AfterValidator(_check_start)] = "earliest"
+    start: Start = "earliest"
     """Where to begin at the first run: `earliest`, `latest`, or a time like `2026-01-31T12:00:00Z`.
     `latest` records the ends of the partitions in `group`, and reads partitions that are added
     later from their beginning. `conveyor seek --to start` always selects the oldest message.
@@ -114,7 +98,7 @@ class KafkaSource(ClusterSettings, Connector):
             topic=self.topic,
             format=self.format,
             key_format=self.key_format,
-            start=_parsed_start(self.start),
+            start=parsed_start(self.start),
             watch=self.watch,
             skips_tombstones=self.tombstones == "skip",
             group=self._group(stage),

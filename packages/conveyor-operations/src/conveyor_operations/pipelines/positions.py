@@ -157,7 +157,7 @@ def sought(text: str, committed: Position | None) -> int | bytes:
 
 def seeks_by_time(position: Position) -> bool:
     """Return whether a committed position shows that its source can find the offset of a time."""
-    markers = (LOG_MARKER + b"kafka:", LOG_MARKER + b"time:")
+    markers = tuple(LOG_MARKER + name for name in (b"kafka:", b"nats:", b"redis:", b"time:"))
     return position.position.startswith(markers, _OFFSET_BYTES)
 
 

@@ -1,0 +1,87 @@
+"""The settings that the `nats` source and sink share."""
+
+from __future__ import annotations
+
+import re
+from typing import Annotated, Self
+
+from pydantic import AfterValidator, model_validator
+
+from conveyor_connectors.fields import Mark, Secret
+from conveyor_connectors.queues.settings import Address, Format, TlsSettings, parse_url
+from conveyor_connectors.queues.templates import Template
+
+REQUIRES = ("nats", "nkeys")
+_TOKEN = r"[^\s.*>]+"  # noqa: S105 - a part of a subject
+
+
+def _addresses(url: str) -> list[Address]:
+    found = [parse_url(one, {"nats": 4222, "tls": 4222}) for one in url.split(",")]
+    if any(one.path or one.scheme != found[0].scheme for one in found):
+        raise ValueError("the URLs must have the same scheme and no path")
+    return found
+
+
+def _check_url(url: str) -> str:
+    _addresses(url)
+    return url
+
+
+def _check_name(name: str) -> str:
+    if not re.fullmatch(r"[^\s.*>/\\]{1,255}", name):
+        raise ValueError("a name has 1 to 255 characters, without spaces, dots, slashes, * or >")
+    return name
+
+
+def _check_filter(subject: str) -> str:
+    if not re.fullmatch(rf"(({_TOKEN}|\*)\.)*({_TOKEN}|\*|>)", subject):
+        raise ValueError("expected a subject such as orders.eu, orders.*.paid or orders.>")
+    return subject
+
+
+def subject_template(subject: str) -> Template:
+    """Return a template whose fields cannot add a token, a wildcard or a system prefix."""
+    return Template(subject, " .*>$")
+
+
+def _check_template(subject: str) -> str:
+    if not re.fullmatch(rf"({_TOKEN}\.)*{_TOKEN}", subject_template(subject).filled_with("x")):
+        raise ValueError("expected a subject without wildcards, such as orders.{region}")
+    return subject
+
+
+Name = Annotated[str, AfterValidator(_check_name)]
+SubjectFilter = Annotated[str, AfterValidator(_check_filter)]
+SubjectTemplate = Annotated[str, AfterValidator(_check_template)]
+
+
+class NatsSettings(TlsSettings):
+    """How to connect to NATS."""
+
+    url: Annotated[str, AfterValidator(_check_url), Mark.ADDRESS]
+    """The server, as `nats://HOST:PORT`, or several separated by commas. The scheme `tls` selects
+    TLS. Other servers that the cluster advertises are not used.
+    """
+    username: str | None = None
+    """The user name."""
+    password: Secret | None = None
+    """The user's password."""
+    token: Secret | None = None
+    """An authentication token."""
+    credentials: Secret | None = None
+    """The contents of a `.creds` file, such as `${file:user.creds}`, or an NKey seed."""
+    format: Format = "json"
+    """The format of the messages. `raw` accepts any bytes."""
+
+    @model_validator(mode="after")
+    def _check_login(self) -> Self:
+        if (self.username is None) != (self.password is None):
+            raise ValueError("give username and password together")
+        if sum(one is not None for one in (self.password, self.token, self.credentials)) > 1:
+            raise ValueError("give only one of password, token and credentials")
+        return self
+
+    @property
+    def addresses(self) -> list[Address]:
+        """The servers of `url`."""
+        return _addresses(self.url)

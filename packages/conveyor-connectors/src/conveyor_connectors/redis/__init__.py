@@ -1,0 +1,1 @@
+"""What the `redis` source and sink are built from."""

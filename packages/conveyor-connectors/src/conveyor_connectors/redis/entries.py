@@ -1,0 +1,89 @@
+"""Converts between records and the fields of stream entries, which alternate names and values."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+import msgspec
+
+from conveyor_connectors.queues.payloads import checked_json, incoming, outgoing
+from conveyor_sdk import Record, Reject, Unreadable
+
+ID_HEADER = "conveyor-redis-id"
+_encode = msgspec.json.Encoder().encode
+_members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_string = msgspec.json.Decoder(str).decode
+
+
+class EntryFormat:
+    """The form of a stream's entries. The arguments are the connector's settings."""
+
+    def __init__(self, stream: str, field: str | None, kind: str) -> None:
+        self._stream, self._kind = stream, kind
+        self._field = (field or "").encode()
+
+    def record(
+        self, entry_id: str, fields: list[bytes], time: datetime
+    ) -> Record[bytes] | Unreadable:
+        """Return what the source yields for an entry."""
+        place = f"entry {entry_id} of {self._stream}"
+        try:
+            payload, headers = self._split(fields) if self._field else (_as_object(fields), {})
+        except ValueError as error:
+            record = Record(_encode(fields), headers={ID_HEADER: entry_id}, event_time=time)
+            return Unreadable(
+                record, f"{place} {error}. The dead letter lists its fields in base64"
+            )
+        record = Record(payload, b"", "", None, time)
+        headers[ID_HEADER] = entry_id
+        record.headers.update(headers)  # type: ignore[attr-defined]  # They need no validation.
+        return incoming(record, self._kind, place) if self._field else record
+
+    def fields(self, record: Record[bytes]) -> list[bytes]:
+        """Return the entry for a record.
+
+        Raises:
+            Reject: The record does not have the format.
+        """
+        if self._field:
+            headers = [part.encode() for pair in record.headers.items() for part in pair]
+            if self._field in headers[::2]:
+                raise Reject(f"a header has the same name as field: {self._field.decode()}")
+            return [self._field, outgoing(record.value, self._kind), *headers]
+        fields = []
+        try:
+            for name, raw in _members(checked_json(record.value)).items():
+                if (text := bytes(raw)) != b"null":
+                    fields += [name.encode(), _string(text).encode() if text[:1] == b'"' else text]
+        except ValueError:
+            raise Reject("the record is not a JSON object; set field to write it whole") from None
+        if not fields:
+            raise Reject(
+                "an entry needs a field that is not null; set field to write records whole"
+            )
+        return fields
+
+    def _split(self, fields: list[bytes]) -> tuple[bytes, dict[str, str]]:
+        if len(fields) == 2 and fields[0] == self._field:
+            return fields[1], {}
+        named = dict(zip(fields[::2], fields[1::2], strict=True))
+        if 2 * len(named) < len(fields):
+            raise ValueError("repeats a field name")
+        if (payload := named.pop(self._field, None)) is None:
+            raise ValueError(f"has no field {self._field.decode()!r}")
+        return payload, {_text(name): _text(value) for name, value in named.items()}
+
+
+def _text(data: bytes) -> str:
+    return data.decode(errors="backslashreplace")
+
+
+def _as_object(fields: list[bytes]) -> bytes:
+    strings = map(bytes.decode, fields)
+    try:
+        named = dict(zip(strings, strings, strict=True))
+    except UnicodeDecodeError:
+        raise ValueError("is not UTF-8. To read binary data, set field and format: raw") from None
+    if 2 * len(named) < len(fields):
+        raise ValueError("repeats a field name")
+    return _encode(named)

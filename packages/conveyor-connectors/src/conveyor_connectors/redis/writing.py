@@ -1,0 +1,38 @@
+"""Appends records to a stream for the `redis` sink."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from conveyor_connectors.redis.client import Client, Command
+from conveyor_connectors.redis.entries import EntryFormat
+from conveyor_sdk import Partial, Record, Reject
+
+if TYPE_CHECKING:
+    from conveyor_connectors.sinks.redis import RedisSink
+
+
+class StreamWriter:
+    """The writer of one sink stage."""
+
+    def __init__(self, config: RedisSink, client: Client) -> None:
+        self._client = client
+        self._format = EntryFormat(config.stream, config.field, config.format)
+        trim: Command = ("MAXLEN", "~", config.max_length) if config.max_length else ()
+        self._append: Command = ("XADD", config.stream, *trim, "*")
+
+    async def write(self, records: list[Record[bytes]]) -> None:
+        """Append records in one transaction, so that a full server cannot reorder them."""
+        failures: dict[int, Exception] = {}
+        commands: dict[int, Command] = {}
+        for index, record in enumerate(records):
+            try:
+                commands[index] = (*self._append, *self._format.fields(record))
+            except Reject as error:
+                failures[index] = error
+        responses = await self._client.transaction(*commands.values())
+        for index, response in zip(commands, responses, strict=True):
+            if isinstance(response, Exception):
+                failures[index] = self._client.busy(response)
+        if failures:
+            raise Partial(failures)

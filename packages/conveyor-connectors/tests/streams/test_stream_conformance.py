@@ -1,0 +1,84 @@
+"""The `nats` and `redis` connectors pass the conformance kit against real servers."""
+
+import json
+
+import pytest
+
+from conveyor_connectors.sinks.nats import NatsSink
+from conveyor_connectors.sinks.redis import RedisSink
+from conveyor_connectors.sources.nats import NatsSource
+from conveyor_connectors.sources.redis import RedisSource
+from conveyor_connectors.testing import SinkConformance, SourceConformance
+
+pytestmark = [pytest.mark.long, pytest.mark.servers]
+
+
+class NatsCase:
+    @pytest.fixture(autouse=True)
+    def _server(self, nats):
+        self.nats = nats
+
+    def login(self, place, **stream):
+        self.nats.create(place.name, **stream)
+        port = place.relay("127.0.0.1", self.nats.port)
+        return self.nats.login | {"url": f"nats://127.0.0.1:{port}"}
+
+
+class NatsSourceCase(NatsCase):
+    connector = NatsSource
+
+    def seed(self, place, rows):
+        self.nats.publish(f"{place.name}.a", [json.dumps(row).encode() for row in rows])
+
+    def seed_unreadable(self, place):
+        self.nats.publish(f"{place.name}.a", [b"{"])
+
+
+class TestNatsSource(NatsSourceCase, SourceConformance):
+    promises = ("addresses", "secrets", "stable_offsets")
+
+    def create(self, place):
+        return self.login(place) | {"stream": place.name}
+
+    def expire(self, place):
+        self.nats.api(f"STREAM.PURGE.{place.name}")
+
+
+class TestNatsSink(NatsCase, SinkConformance):
+    connector, promises = NatsSink, ("addresses", "secrets")
+
+    def create(self, place):
+        return self.login(place) | {"subject": f"{place.name}.a"}
+
+    def read(self, place):
+        return [json.loads(one.data) for one in self.nats.messages(place.name)]
+
+
+class RedisCase:
+    @pytest.fixture(autouse=True)
+    def _server(self, redis):
+        self.redis = redis
+
+    def create(self, place):
+        url = f"redis://127.0.0.1:{place.relay('127.0.0.1', self.redis.port)}"
+        return self.redis.login | {"url": url, "stream": place.name, "field": "data"}
+
+
+class TestRedisSource(RedisCase, SourceConformance):
+    connector, promises = RedisSource, ("addresses", "secrets", "stable_offsets")
+
+    def seed(self, place, rows):
+        self.redis.add(place.name, [{"data": json.dumps(row)} for row in rows])
+
+    def seed_unreadable(self, place):
+        self.redis.add(place.name, [{"data": "{"}])
+
+    def expire(self, place):
+        self.redis.client.xtrim(place.name, 0, approximate=False)
+
+
+class TestRedisSink(RedisCase, SinkConformance):
+    connector, promises = RedisSink, ("addresses", "secrets")
+
+    def read(self, place):
+        return [json.loads(one[b"data"]) for _, one in self.redis.client.xrange(place.name)]
