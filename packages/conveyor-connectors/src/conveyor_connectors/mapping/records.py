@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
@@ -10,8 +10,10 @@ from typing import Any
 
 import msgspec
 
+from conveyor_connectors.change_records import OMITTED, OPERATION, SOURCE
 from conveyor_connectors.column_types import HEADER, format_types, parse_types
 from conveyor_connectors.mapping.casts import Cast, text_of
+from conveyor_connectors.mapping.change_headers import ChangeHeaders
 from conveyor_connectors.mapping.parsers import decode_json, encode_json
 from conveyor_connectors.mapping.steps import Step
 from conveyor_sdk import Record, Reject
@@ -47,6 +49,7 @@ class RecordMapper:
         self._steps = steps
         self._takes_text = steps[0].parse is not None and steps[0].parse.field is None
         self._types_header = lru_cache(maxsize=256)(self._types_after)
+        self._change_headers = ChangeHeaders(steps)
 
     def apply(self, record: Record[bytes]) -> Iterator[Record[bytes]]:
         """Yield the outputs of a record.
@@ -59,17 +62,33 @@ class RecordMapper:
         except (ValueError, RecursionError) as error:
             advice = "" if self._takes_text else "; for other text, make parse the first step"
             raise Reject(f"cannot read the record: {error}{advice}") from None
-        headers = dict(record.headers)
-        if types := self._types_header(headers.pop(HEADER, "")):
-            headers[HEADER] = types
+        headers = self.headers_after(record.headers)
+        operation = headers.get(OPERATION)
+        is_partial = operation == "delete" or OMITTED in headers
         rows = [_Row(value, record.key, record.type, headers, record.event_time)]
         for number, step in enumerate(self._steps, 1):
+            if operation in ("schema", "truncate") or (
+                operation == "delete" and not _applies_to_key(step, rows)
+            ):
+                continue
             try:
-                rows = [output for row in rows for output in _apply(step, row)]
+                rows = [output for row in rows for output in _apply(step, row, is_partial)]
             except ValueError as error:
                 raise Reject(f"step {number} ({step.operation}): {error}") from None
         for row in rows:
             yield Record(encode_json(row.value), row.key, row.type, row.headers, row.event_time)
+
+    def headers_after(self, given: Mapping[str, str]) -> dict[str, str]:
+        """Return an input's headers as they describe the outputs, or raise `Reject`."""
+        headers = dict(given)
+        if types := self._types_header(headers.pop(HEADER, "")):
+            headers[HEADER] = types
+        if SOURCE in headers and OPERATION in headers:
+            try:
+                self._change_headers.update(headers)
+            except ValueError as error:
+                raise Reject(f"cannot read the change record: {error}") from None
+        return headers
 
     def _types_after(self, header: str) -> str:
         """Return the `conveyor-columns` header of the outputs, given that of the input."""
@@ -85,10 +104,17 @@ class RecordMapper:
         return format_types(types) if types else ""
 
 
-def _apply(step: Step, row: _Row) -> Sequence[_Row]:
+def _applies_to_key(step: Step, rows: Sequence[_Row]) -> bool:
+    """Return whether a step can run on a delete, which may have only its key's fields."""
+    used = [name for one in step.expressions.values() for name in one.fields or ()]
+    is_complete = all(_get(row.value, name) is not _ABSENT for row in rows for name in used)
+    return is_complete and step.json_schema is None and step.unnest is None
+
+
+def _apply(step: Step, row: _Row, is_partial: bool) -> Sequence[_Row]:
     found = {field: _get(row.value, field) for field in step.inputs}
     for field in [field for field, value in found.items() if value is _ABSENT]:
-        if step.missing == "reject":
+        if step.missing == "reject" and not is_partial:
             raise step.lacks(field, list(row.value) if isinstance(row.value, dict) else [])
         parent = _parent(row.value, field)[0] if step.mask or step.drop else None
         if parent and isinstance(parent, list):  # Ignoring it would let the values through.

@@ -7,16 +7,19 @@ differ. Each is called once per distinct input, and Arrow spreads the results ov
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from datetime import UTC
 from typing import Any
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from conveyor_connectors.change_records import OPERATION
 from conveyor_connectors.mapping.casts import Cast
 from conveyor_connectors.mapping.expressions import Expression
+from conveyor_connectors.mapping.records import RecordMapper
 from conveyor_connectors.mapping.steps import Step
-from conveyor_sdk import Partial, Reject
+from conveyor_sdk import Partial, Record, Reject
 from conveyor_sdk.handlers.tabular.bad_rows import SAMPLE_ROWS, TableRejected
 from conveyor_sdk.handlers.tabular.batches import Batch
 from conveyor_sdk.tables import Keyed
@@ -42,15 +45,23 @@ class TableMapper:
 
     def __init__(self, steps: Sequence[Step], name: str) -> None:
         self._steps, self._name = steps, name
+        self._headers_after = RecordMapper(steps).headers_after
         self._caches: dict[tuple[object, ...], Results] = {}
 
-    def apply(self, batch: Batch) -> pa.Table | Keyed:
+    def apply(self, batch: Batch) -> pa.Table | Keyed | Record[Any]:
         """Return the output for a table.
 
         Raises:
             Partial: A step fails for some rows.
             TableRejected: A column is missing, or a step fails for every row.
         """
+        result, first = self._mapped(batch), batch.first
+        if OPERATION not in first.headers:
+            return result
+        moment = first.event_time.ToDatetime(UTC) if first.HasField("event_time") else None
+        return Record(result, first.key, first.type, self._headers_after(first.headers), moment)
+
+    def _mapped(self, batch: Batch) -> pa.Table | Keyed:
         run = _Run(batch, self._caches)
         for number, step in enumerate(self._steps, 1):
             try:

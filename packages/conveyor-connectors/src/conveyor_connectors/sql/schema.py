@@ -13,6 +13,8 @@ KINDS = (
     *("timestamp", "timestamptz", "binary", "json", "uuid"),
 )
 """The types of the header `conveyor-columns`."""
+VERSION_COLUMN = "_conveyor_version"
+DELETED_COLUMN = "_conveyor_deleted"
 _DECIMAL = re.compile(r"decimal\(\s*([1-9][0-9]{0,2})\s*,\s*([0-9]{1,3})\s*\)")
 _PART = r'"(?:[^"\0]|"")+"|[^".\0]+'
 _NAME = re.compile(rf"(?:({_PART})\.)?({_PART})")
@@ -25,7 +27,8 @@ class Column:
     Attributes:
         name: The name, unquoted.
         kind: One of `KINDS`, or `array` (PostgreSQL), `nested` (DuckDB), `any` (an untyped column
-            of SQLite) or `other` (a type that the database parses from text).
+            of SQLite), `other` (a type that the database parses from text) or `verbatim` (the same
+            type as in the source, whose text needs no check).
         declared: The type in the database's own words.
         precision: The digits of a decimal, if they are limited.
         scale: The fractional digits of a decimal or a time, if they are limited.
@@ -34,6 +37,7 @@ class Column:
         is_nullable: Whether the column allows nulls.
         has_default: Whether the database fills in an omitted value.
         is_sortable: Whether a value that was read compares as `ORDER BY` sorts it.
+        default: The SQL expression for the default of a new column.
     """
 
     name: str
@@ -46,6 +50,7 @@ class Column:
     is_nullable: bool = True
     has_default: bool = False
     is_sortable: bool = True
+    default: str = ""
 
     @property
     def integers(self) -> range:
@@ -87,12 +92,15 @@ class Table:
         columns: The columns by name, in the table's order.
         indexes: Its indexes.
         is_transactional: Whether a rollback undoes writes, unlike in MyISAM.
+        version: If set, `merge` and `delete` get this column too, and skip the rows whose stored
+            value is greater.
     """
 
     sql: str
     columns: dict[str, Column]
     indexes: Sequence[Index]
     is_transactional: bool = True
+    version: str = ""
 
     @property
     def key(self) -> tuple[str, ...]:

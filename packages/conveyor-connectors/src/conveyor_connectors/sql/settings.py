@@ -12,7 +12,7 @@ from pydantic import AfterValidator, Field, field_validator, model_validator
 
 from conveyor_connectors.connector import Connector, Finding
 from conveyor_connectors.fields import Count, DurationMs, Mark
-from conveyor_connectors.sql.schema import KINDS, column_of, name_parts
+from conveyor_connectors.sql.schema import KINDS, column_of, name_parts, shortened
 from conveyor_registry.model.units import Within
 
 if TYPE_CHECKING:
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from conveyor_sdk import Sink, Source
 
 TABLE_BYTES_MAX = 63
+_PLACEHOLDER = re.compile(r"\{(schema|table)\}")
 _HOST = re.compile(r"[A-Za-z0-9_.-]+|[0-9A-Fa-f:.]+")
 _SSL_MODES = ("disable", "prefer", "require", "verify-ca", "verify-full")
 _POSTGRES_OPTIONS = {
@@ -97,17 +98,25 @@ PageRows = Annotated[Count, Field(ge=1, le=100_000)]
 class SqlSink(Connector):
     """Base class of the SQL sinks."""
 
-    table: TableName
-    """The table, written as in SQL: `orders`, `shop.orders` or `"Daily Orders"`."""
-    mode: Literal["append", "ignore", "upsert"] = "append"
+    table: TableName = ""
+    """The table, written as in SQL: `orders`, `shop.orders` or `"Daily Orders"`. It is optional
+    only with `mode: changes`, where `{schema}` and `{table}` stand for the source's names, and the
+    default is `{table}`.
+    """
+    mode: Literal["append", "ignore", "upsert", "changes"] = "append"
     """`append` inserts every row, and `ignore` skips a row whose key exists. `upsert` updates the
     fields that a record has and keeps the others, and a record with the header
-    `conveyor-tombstone: true` deletes its key. `upsert` needs `order: key` or `order: partition` on
-    all upstream edges.
+    `conveyor-tombstone: true` deletes its key. `changes` applies the records of a change data
+    capture source. The last two need `order: key` or `order: partition` on all upstream edges.
     """
+    tables: dict[str, TableName] = Field(default_factory=dict)
+    """With `mode: changes`, exceptions to `table`, as in `{public.orders: sales}`."""
+    deletes: Literal["hard", "soft"] = "hard"
+    """With `mode: changes`, `soft` keeps a deleted row and sets its column `_conveyor_deleted`."""
     key: tuple[ColumnName, ...] | ColumnName = ()
     """The column or columns that identify a row, and the primary key of a table that the sink
-    creates. `ignore` and `upsert` need a key with a unique index.
+    creates. `ignore` and `upsert` need a key with a unique index. For `changes`, it defaults to
+    the key of each source table.
     """
     schema_: Annotated[Literal["evolve", "freeze"], Field(alias="schema")] = "evolve"
     """`evolve` creates the table and adds a nullable column when a new field first has a value.
@@ -126,9 +135,33 @@ class SqlSink(Connector):
         """The names in `key`."""
         return (self.key,) if isinstance(self.key, str) else self.key
 
+    def table_for(self, schema: str, table: str) -> str:
+        """Return the table for the changes of a source table, whose names keep their case."""
+        template = self.tables.get(f"{schema}.{table}") or self.table or "{table}"
+        if not _PLACEHOLDER.search(template):
+            return template
+        names = {"schema": schema, "table": table}
+        parts = name_parts(template, lower=self.connector_type.name == "postgres")
+        parts = [_PLACEHOLDER.sub(lambda found: names[found[1]], one) for one in parts]
+        parts = [shortened(one, TABLE_BYTES_MAX).replace('"', '""') for one in parts]
+        return ".".join(one if re.fullmatch("[a-z0-9_]+", one) else f'"{one}"' for one in parts)
+
+    @model_validator(mode="after")
+    def _check_tables(self) -> Self:
+        if self.mode != "changes":
+            if not self.table:
+                raise ValueError("set table, or mode: changes for a change data capture source")
+            if self.tables or self.deletes != "hard" or _PLACEHOLDER.search(self.table):
+                raise ValueError("tables, deletes and placeholders in table need mode: changes")
+        elif any("{" in _PLACEHOLDER.sub("", one) for one in (self.table, *self.tables.values())):
+            raise ValueError("the only placeholders in a table's name are {schema} and {table}")
+        if not all("." in name for name in self.tables):
+            raise ValueError("write each key of tables with its schema, as in public.orders")
+        return self
+
     @model_validator(mode="after")
     def _check_key(self) -> Self:
-        if self.mode != "append" and not self.keys:
+        if self.mode in ("ignore", "upsert") and not self.keys:
             raise ValueError(f"mode: {self.mode} needs key, as in key: id")
         if len(set(self.keys)) < len(self.keys):
             raise ValueError("key lists a column twice")

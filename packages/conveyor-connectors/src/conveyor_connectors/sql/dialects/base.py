@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Any, ClassVar
 
 from conveyor_connectors.connector import Finding
-from conveyor_connectors.sql.schema import Column, Table, name_parts
+from conveyor_connectors.sql.schema import DELETED_COLUMN, Column, Table, name_parts
 from conveyor_sdk import Busy, Reject
 from conveyor_sdk.destinations.database import Database
 
@@ -25,6 +25,7 @@ CHECK_HINT = "Run `conveyor connectors check` for the SQL that fixes it."
 class Session(ABC):
     """Statements on an open connection, inside a transaction."""
 
+    dialect: ClassVar[str]
     errors: ClassVar[type[Exception]]
     """The base class of the driver's exceptions."""
     types: ClassVar[Mapping[str, str]]
@@ -98,6 +99,7 @@ class Session(ABC):
     def definition(self, column: Column) -> str:
         """Return a new column for `CREATE TABLE` or `ADD COLUMN`."""
         constraint = "" if column.is_nullable else " NOT NULL"
+        constraint += f" DEFAULT {column.default}" if column.default else ""
         return f"{self.quote(column.name)} {column.declared}{constraint}"
 
     def create_statement(self, name: str, columns: Sequence[Column], keys: Sequence[str]) -> str:
@@ -137,6 +139,42 @@ class Session(ABC):
     @abstractmethod
     def delete(self, table: Table, keys: Columns) -> None:
         """Delete the rows with these keys."""
+
+    # Applying change records.
+
+    def native(self, column: Column, declared: str) -> Column | None:
+        """Return a planned column with a source's type, or None if that is not a known type."""
+        return None
+
+    def mirrored(self, column: Column, portable_type: str) -> Column:
+        """Return a column that has its source's type, so that it takes values such as infinity."""
+        return column
+
+    def default(self, column: Column, value: object) -> str:
+        """Return the expression for a default, given a value of `plain_rows`."""
+        if isinstance(value, bytes):
+            return f"X'{value.hex()}'"
+        return str(value) if isinstance(value, int) else "'" + str(value).replace("'", "''") + "'"
+
+    def is_replaced(self, table: Table, version: str, alias: str = "") -> str:
+        """Return the condition that a stored row is not newer than the expression `version`."""
+        stored = ".".join(filter(None, (alias, self.quote(table.version))))
+        return f"coalesce({stored}, '') <= {version}"
+
+    def load(self, table: Table, columns: Columns) -> bool:
+        """Insert rows if all keys are new and that beats `merge`. Return whether it did."""
+        return False
+
+    def truncate(self, table: Table, version: str, *, soft: bool) -> None:
+        """Delete the rows that are not newer than a version, or mark them as deleted."""
+        literal = self.default(table.columns[table.version], version)
+        marks = f"{DELETED_COLUMN} = TRUE, {self.quote(table.version)} = {literal}"
+        action = f"UPDATE {table.sql} SET {marks}" if soft else f"DELETE FROM {table.sql}"  # noqa: S608
+        self.write(f"{action} WHERE {self.is_replaced(table, literal)}")
+
+    def write(self, statement: str) -> None:
+        """Run a statement that changes rows."""
+        self.query(statement)
 
     # Reading.
 

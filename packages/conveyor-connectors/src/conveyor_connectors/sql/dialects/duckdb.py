@@ -38,6 +38,7 @@ _REJECTED = (duckdb.DataError, duckdb.IntegrityError, duckdb.InvalidInputExcepti
 class DuckdbSession(Session):
     """See `Session`."""
 
+    dialect = "duckdb"
     errors = duckdb.Error
     types: ClassVar = {
         **{name: name.upper() for name in ("boolean", "date", "time", "json", "uuid")},
@@ -112,6 +113,16 @@ class DuckdbSession(Session):
     def delete(self, table: Table, keys: Columns) -> None:
         """See `Session`."""
         self._apply(table, keys, [delete_statement(table, self._staged(table, keys), keys)])
+
+    def default(self, column: Column, value: object) -> str:
+        """See `Session`."""
+        text = "".join(f"\\x{byte:02x}" for byte in value) if isinstance(value, bytes) else value
+        return super().default(column, str(text))
+
+    def write(self, statement: str) -> None:
+        """See `Session`."""
+        self.is_touched = True
+        self.log.write(lambda: self.query(statement))
 
     def _staged(self, table: Table, columns: Columns) -> str:
         casts = []

@@ -21,7 +21,7 @@ from conveyor_connectors.connector import Finding
 from conveyor_connectors.sql.dialects.base import CHECK_HINT, Columns, Session
 from conveyor_connectors.sql.dialects.replay import WriteLog
 from conveyor_connectors.sql.schema import Column, Index, Table, name_parts
-from conveyor_connectors.sql.writing.arrays import plain_rows
+from conveyor_connectors.sql.writing.arrays import listed, plain_rows
 from conveyor_sdk import Busy, Reject
 from conveyor_sdk.destinations.database import TABLE
 from conveyor_sdk.destinations.server_trouble import ServerTrouble
@@ -52,6 +52,14 @@ _REJECTED = frozenset(
 )
 _DENIED = frozenset({1044, 1142, 1143})
 _DUPLICATE_COLUMN, _NO_TABLE, _WRONG_PASSWORD = 1060, 1146, 1045
+_LABEL = r"'(?:[^'\\]|''|\\[^'])*'"
+_TYPE = re.compile(
+    r"([a-z0-9]+)(?:\([0-9]+(?:,[0-9]+)?\))?(?: unsigned)?(?: zerofill)?"
+    rf"|(enum|set)\({_LABEL}(?:,{_LABEL})*\)"
+)
+_SPATIAL = re.compile("geom|point|linestring|polygon")
+_MARIADB_TYPES = ("uuid", "inet4", "inet6")
+_DELETES_MAX = 100
 _GRANT = re.compile(r"GRANT (.+?) ON (\*|`(?:[^`]|``)+`)\.(\*|`(?:[^`]|``)+`) TO ")
 
 
@@ -67,6 +75,7 @@ def outcome_of(error: pymysql.Error) -> Busy | Reject:
 class MysqlSession(Session):
     """See `Session`."""
 
+    dialect = "mysql"
     errors = pymysql.Error
     types: ClassVar = {
         **{"text": "LONGTEXT", "integer": "BIGINT", "float": "DOUBLE", "binary": "LONGBLOB"},
@@ -82,6 +91,7 @@ class MysqlSession(Session):
     def __init__(self, connection: pymysql.Connection[Any], packet_bytes: int) -> None:
         self._connection, self._packet_bytes = connection, packet_bytes
         self._is_mariadb = "mariadb" in connection.get_server_info().lower()
+        self._exact = "utf8mb4_nopad_bin" if self._is_mariadb else "utf8mb4_0900_bin"
         self.log = WriteLog(connection.begin, connection.rollback)
 
     def query(self, statement: str, values: Sequence[object] = ()) -> Sequence[Sequence[Any]]:
@@ -187,9 +197,43 @@ class MysqlSession(Session):
         if column.name not in keys or column.kind not in ("text", "binary"):
             return column
         size = _KEY_CHARS // len(keys)
-        collation = "utf8mb4_nopad_bin" if self._is_mariadb else "utf8mb4_0900_bin"
-        declared = {"text": f"VARCHAR({size}) COLLATE {collation}", "binary": f"VARBINARY({size})"}
+        declared = {
+            "text": f"VARCHAR({size}) COLLATE {self._exact}",
+            "binary": f"VARBINARY({size})",
+        }
         return replace(column, declared=declared[column.kind])
+
+    def native(self, column: Column, declared: str) -> Column | None:
+        """See `Session`."""
+        base = (found[1] or found[2]) if (found := _TYPE.fullmatch(declared)) else ""
+        is_known = base in (*_KINDS, "enum", "set") or bool(_SPATIAL.search(base))
+        if not (self._is_mariadb if base in _MARIADB_TYPES else is_known):
+            return None
+        if not column.is_nullable and base.endswith(("text", "blob")):
+            return None  # A key needs a length.
+        if not column.is_nullable and base.endswith("char"):
+            declared += f" COLLATE {self._exact if base == 'varchar' else 'utf8mb4_bin'}"
+        if column.is_nullable and base == "timestamp":
+            declared += " NULL"  # Older servers would replace a null with the current time.
+        return replace(column, declared=declared)
+
+    def mirrored(self, column: Column, portable_type: str) -> Column:
+        """See `Session`. A TINYINT(1) can hold 5, a TIME 838 hours, and a date zeros."""
+        if portable_type in ("integer", "binary") and column.kind in ("boolean", "other"):
+            return replace(column, kind=portable_type)
+        is_text = portable_type == "text" and column.kind in ("text", "json")
+        is_parsed = column.kind.startswith(("date", "time"))
+        return replace(column, kind="verbatim") if is_text or is_parsed else column
+
+    def default(self, column: Column, value: object) -> str:
+        """See `Session`. MySQL takes the default of a large type only as an expression."""
+        literal = self.literal(_without_zone(value) if _has_zone_text(column) else value)
+        is_large = re.fullmatch(r"\w*(text|blob)|json", column.declared.lower())
+        return f"({literal})" if is_large else literal
+
+    def write(self, statement: str) -> None:
+        """See `Session`."""
+        self.log.write(lambda: self.query(statement))
 
     def definition(self, column: Column) -> str:
         """See `Session`."""
@@ -229,6 +273,12 @@ class MysqlSession(Session):
         changed = [at for at, name in enumerate(columns) if update and name not in keys]
         if table.is_satisfied_by(columns) and sum(one.is_unique for one in table.indexes) == 1:
             changes = ", ".join(f"{names[at]} = VALUES({names[at]})" for at in changed)
+            if table.version:  # Each assignment sees the earlier ones, so the version is last.
+                changed.sort(key=lambda at: names[at] == self.quote(table.version))
+                newer = self.is_replaced(table, f"VALUES({table.version})")
+                changes = ", ".join(
+                    f"{names[at]} = IF({newer}, VALUES({names[at]}), {names[at]})" for at in changed
+                )
             nothing = f"{self.quote(keys[0])} = {self.quote(keys[0])}"
             self.write_rows(inserting, rows, f" ON DUPLICATE KEY UPDATE {changes or nothing}")
             return
@@ -241,12 +291,29 @@ class MysqlSession(Session):
                 if not self.query(f"SELECT 1 FROM {table.sql} WHERE {match} FOR UPDATE"):
                     self.query(f"{inserting}({', '.join(row)})")
                 elif changes := ", ".join(f"{names[at]} = {row[at]}" for at in changed):
+                    if table.version:
+                        version = row[[*columns].index(table.version)]
+                        match += f" AND {self.is_replaced(table, version)}"
                     self.query(f"UPDATE {table.sql} SET {changes} WHERE {match}")
 
         self.log.write(step)
 
     def delete(self, table: Table, keys: Columns) -> None:
         """See `Session`."""
+        if table.version:
+            matches = [
+                " AND ".join(
+                    self.is_replaced(table, one)
+                    if name == table.version
+                    else f"{self.quote(name)} = {one}"
+                    for name, one in zip(keys, row, strict=True)
+                )
+                for row in self._literals(table, keys)
+            ]
+            for at in range(0, len(matches), _DELETES_MAX):
+                match = " OR ".join(matches[at : at + _DELETES_MAX])
+                self.write(f"DELETE FROM {table.sql} WHERE {match}")
+            return
         deleting = f"DELETE FROM {table.sql} WHERE ({self.listed(keys)}) IN ("
         self.write_rows(deleting, self._literals(table, keys), ")")
 
@@ -267,6 +334,8 @@ class MysqlSession(Session):
         return f"INSERT INTO {table.sql} ({self.listed(columns)}) VALUES "
 
     def _literals(self, table: Table, columns: Columns) -> list[list[str]]:
+        zoned = [name for name in columns if _has_zone_text(table.columns[name])]
+        columns = columns | {name: [*map(_without_zone, listed(columns[name]))] for name in zoned}
         rows = plain_rows(table, columns, as_text=False)
         return [list(map(self.literal, row)) for row in rows]
 
@@ -275,7 +344,7 @@ class MysqlSession(Session):
         if column.kind in ("integer", "float"):
             return f"{sql} + 0{'e0' if column.kind == 'float' else ''}"
         if column.kind == "other":
-            is_spatial = re.search("geom|point|linestring|polygon", column.declared.split("(")[0])
+            is_spatial = _SPATIAL.search(column.declared.split("(")[0])
             return f"ST_AsText({sql})" if is_spatial else sql
         return sql if column.kind in ("text", "boolean", "binary") else f"CAST({sql} AS CHAR)"
 
@@ -293,6 +362,15 @@ class MysqlSession(Session):
     def is_within(self, sql: str, latest: str, seconds: float) -> str:
         """See `Session`."""
         return f"{sql} >= CAST({latest} AS DATETIME(6)) - INTERVAL {seconds:f} SECOND"
+
+
+def _has_zone_text(column: Column) -> bool:
+    return column.kind == "verbatim" and column.declared.startswith("timestamp")
+
+
+def _without_zone(value: object) -> object:
+    """MariaDB parses no offset, and the session's time zone is UTC."""
+    return value.removesuffix("+00:00").removesuffix("Z") if isinstance(value, str) else value
 
 
 def _covers(pattern: str, name: str) -> bool:

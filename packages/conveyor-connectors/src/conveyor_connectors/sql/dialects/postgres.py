@@ -8,8 +8,10 @@ import re
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import IO, Any, ClassVar
 
+import msgspec
 import psycopg
 from psycopg.conninfo import make_conninfo
 from psycopg.sql import Literal
@@ -20,12 +22,13 @@ from conveyor_connectors.sql.dialects.base import CHECK_HINT, LOCK_WAIT_S, Backe
 from conveyor_connectors.sql.dialects.staged import STAGING, delete_statement, merge_statements
 from conveyor_connectors.sql.schema import Column, Index, Table, name_parts
 from conveyor_connectors.sql.settings import Address
-from conveyor_connectors.sql.writing.arrays import arrow_table
+from conveyor_connectors.sql.writing.arrays import arrow_table, listed
 from conveyor_sdk import Busy, Reject
 from conveyor_sdk.destinations.database import ANSWERS, TABLE, Database
 from conveyor_sdk.destinations.postgresql.connection import CLIENT_DEFAULTS
 from conveyor_sdk.destinations.postgresql.database import PostgresDatabase
 from conveyor_sdk.destinations.server_trouble import DDL_HINT, postgresql_trouble
+from conveyor_sdk.destinations.sql_tables import on_conflict
 
 _COLUMNS = """
 SELECT a.attname::text, base.typname::text, base.typcategory = 'A',
@@ -55,6 +58,12 @@ _KINDS = {
     **{"numeric": "decimal", "bool": "boolean", "bytea": "binary"},
 }
 _BITS = {"int2": 16, "int4": 32, "float4": 32}
+_TYPE = re.compile(
+    r'(?:[a-z][a-z0-9_]*(?: varying| precision)?|"char"'
+    r"|interval (?:(?:year|day|hour|minute) to )?(?:year|month|day|hour|minute|second))"
+    r"(?:\([0-9]+(?:,-?[0-9]+)?\))?(?: with(?:out)? time zone)?(?:\[\])?"
+)
+_PARSED = ("float", "decimal", "date", "time", "timestamp", "timestamptz", "uuid")
 _REJECTED = ("21", "22", "23", "44", "54", "P0", "42501", "42701", "428C9")
 """The SQLSTATE classes and codes that a row causes, unless the SDK blames the server."""
 _READ_SETTINGS = (
@@ -66,6 +75,7 @@ _READ_SETTINGS = (
 class PostgresSession(Session):
     """See `Session`."""
 
+    dialect = "postgres"
     errors = psycopg.Error
     types: ClassVar = {
         **{name: name for name in ("text", "boolean", "date", "time", "timestamp", "uuid")},
@@ -190,7 +200,9 @@ class PostgresSession(Session):
     def merge(self, table: Table, columns: Columns, keys: Sequence[str], *, update: bool) -> None:
         """See `Session`."""
         names, staged = self.listed(columns), f"pg_temp.{STAGING}"
-        if not table.is_satisfied_by(columns):
+        if table.version:
+            self._merge_versions(table, columns, keys)
+        elif not table.is_satisfied_by(columns):
             statements = merge_statements(table, staged, columns, keys, update=update)
             self._apply(table, columns, statements)
         elif update:
@@ -204,7 +216,73 @@ class PostgresSession(Session):
 
     def delete(self, table: Table, keys: Columns) -> None:
         """See `Session`."""
-        self._apply(table, keys, [delete_statement(table, f"pg_temp.{STAGING}", keys)])
+        if table.version:
+            self._apply_inline(table, keys, [delete_statement(table, STAGING, keys)])
+        else:
+            self._apply(table, keys, [delete_statement(table, f"pg_temp.{STAGING}", keys)])
+
+    def native(self, column: Column, declared: str) -> Column | None:
+        """See `Session`."""
+        if (
+            not _TYPE.fullmatch(declared)
+            or not self.query("SELECT to_regtype(%s)", [declared])[0][0]
+        ):
+            return None
+        return replace(column, declared=declared, kind="array" if "[" in declared else column.kind)
+
+    def mirrored(self, column: Column, portable_type: str) -> Column:
+        """See `Session`."""
+        return replace(column, kind="verbatim") if column.kind in _PARSED else column
+
+    def default(self, column: Column, value: object) -> str:
+        """See `Session`."""
+        return self.bound(column, value, [])
+
+    def is_replaced(self, table: Table, version: str, alias: str = "") -> str:
+        """See `Session`. Some collations sort `aa` after `ab`."""
+        return super().is_replaced(table, f'{version} COLLATE "C"', alias)
+
+    def load(self, table: Table, columns: Columns) -> bool:
+        """See `Session`."""
+        try:
+            self.insert(table, columns)  # It has its own savepoint.
+        except psycopg.IntegrityError:
+            return False
+        return True
+
+    def _merge_versions(self, table: Table, columns: Columns, keys: Sequence[str]) -> None:
+        if table.is_satisfied_by(columns):
+            statement = (
+                f"INSERT INTO {table.sql} AS t ({self.listed(columns)}) OVERRIDING SYSTEM VALUE"
+                f" SELECT * FROM {STAGING} {on_conflict(keys, columns)}"
+                f" WHERE {self.is_replaced(table, f'excluded.{table.version}', 't')}"
+            )
+            self._apply_inline(table, columns, [statement])
+        else:
+            statements = merge_statements(table, STAGING, columns, keys, update=True)
+            self._apply_inline(table, columns, statements)
+
+    def _apply_inline(self, table: Table, columns: Columns, statements: Sequence[str]) -> None:
+        """Send rows as JSON. A temporary table for each small batch would bloat the catalog."""
+        fields, selected, lists = {}, [], []
+        for place, (name, given) in enumerate(columns.items()):
+            column, values = table.columns[name], listed(given, name)
+            if column.kind == "binary":
+                values = [None if one is None else f"\\x{one.hex()}" for one in values]
+            elif column.kind == "float":  # JSON has no NaN.
+                values = [None if one is None else repr(one) for one in values]
+            fields[f"c{place}"] = "text" if column.kind == "json" else column.declared
+            selected.append(f"c{place}::{column.declared} AS {self.quote(name)}")
+            lists.append(values)
+        rows = [dict(zip(fields, row, strict=True)) for row in zip(*lists, strict=True)]
+        staged = (
+            f"WITH {STAGING} AS (SELECT {', '.join(selected)} FROM json_to_recordset(\0)"
+            f" AS r ({', '.join(map(' '.join, fields.items()))}))"
+        )
+        text = msgspec.json.encode(rows).decode()
+        for statement in statements:
+            sql = f"{staged} {statement}".replace("%", "%%").replace("\0", "%s")
+            self._connection.execute(sql, [text], prepare=False)
 
     def _apply(self, table: Table, columns: Columns, statements: Sequence[str]) -> None:
         staged, names = f"pg_temp.{STAGING}", self.listed(columns)

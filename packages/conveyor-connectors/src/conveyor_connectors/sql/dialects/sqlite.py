@@ -47,6 +47,7 @@ WHERE NOT list.partial AND list.origin <> 'pk' ORDER BY list.name, info.seqno
 class SqliteSession(Session):
     """See `Session`."""
 
+    dialect = "sqlite"
     errors = sqlite3.Error
     types: ClassVar = {
         **{name: name.upper() for name in ("text", "integer", "boolean", "date", "time", "uuid")},
@@ -111,12 +112,16 @@ class SqliteSession(Session):
         inserting, rows = self._inserting(table, columns), plain_rows(table, columns)
         if table.is_satisfied_by(columns):
             clause = on_conflict(keys, columns if update else keys)
+            if table.version:
+                clause += f" WHERE {self.is_replaced(table, f'excluded.{table.version}')}"
             self._connection.executemany(f"{inserting} {clause}", rows)
             return
         # SQLite checks NOT NULL before it looks for a conflict.
         equal = {name: f"{self.quote(name)} = ?{at}" for at, name in enumerate(columns, 1)}
         match = " AND ".join(equal[name] for name in keys)
         updating = f"UPDATE {table.sql} SET {', '.join(equal.values())} WHERE {match}"
+        if table.version:
+            updating += f" AND {self.is_replaced(table, f'?{[*columns].index(table.version) + 1}')}"
         finding = f"SELECT ?{len(columns)} FROM {table.sql} WHERE {match}"
         for row in rows:
             if not self.query(finding, row):
@@ -126,7 +131,10 @@ class SqliteSession(Session):
 
     def delete(self, table: Table, keys: Columns) -> None:
         """See `Session`."""
-        match = " AND ".join(f"{self.quote(name)} = ?" for name in keys)
+        match = " AND ".join(
+            self.is_replaced(table, "?") if name == table.version else f"{self.quote(name)} = ?"
+            for name in keys
+        )
         statement = f"DELETE FROM {table.sql} WHERE {match}"
         self._connection.executemany(statement, plain_rows(table, keys))
 

@@ -20,6 +20,7 @@ def merge_statements(
     others = [quoted([name]) for name in names if name not in keys]
     changes = ", ".join(f"{name} = s.{name}" for name in others)
     updating = f"UPDATE {table.sql} AS t SET {changes} FROM {staged} AS s WHERE {match}"
+    updating += _not_newer(table)
     inserting = (
         f"INSERT INTO {table.sql} ({listed}) SELECT {listed} FROM {staged} AS s"
         f" WHERE NOT EXISTS (SELECT 1 FROM {table.sql} AS t WHERE {match})"
@@ -29,7 +30,13 @@ def merge_statements(
 
 def delete_statement(table: Table, staged: str, keys: Collection[str]) -> str:
     """Delete the staged keys."""
-    return f"DELETE FROM {table.sql} AS t USING {staged} AS s WHERE {_match(keys)}"
+    match = _match([name for name in keys if name != table.version])
+    return f"DELETE FROM {table.sql} AS t USING {staged} AS s WHERE {match}{_not_newer(table)}"
+
+
+def _not_newer(table: Table) -> str:
+    name = quoted([table.version])
+    return f""" AND coalesce(t.{name}, '') <= s.{name} COLLATE "C\"""" if table.version else ""
 
 
 def _match(keys: Collection[str]) -> str:

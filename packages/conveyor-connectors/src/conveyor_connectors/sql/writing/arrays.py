@@ -67,7 +67,7 @@ def _scalar_type(kind: pa.DataType) -> str:
 def fitted(array: pa.Array, column: Column) -> pa.Array | None:
     """Return a `plain` array for a column, or None if its values must be checked one by one."""
     kind, given = column.kind, portable_type(array.type).partition("(")[0]
-    if given == "text" and kind in ("text", "other"):
+    if given == "text" and kind in ("text", "other", "verbatim"):
         data = array.buffers()[2]
         return array if data is None or np.frombuffer(data, np.uint8).all() else None
     if given == "text" and kind == "uuid":

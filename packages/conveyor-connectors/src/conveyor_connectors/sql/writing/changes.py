@@ -8,7 +8,7 @@ from itertools import groupby
 from typing import Any
 
 from conveyor_connectors.sql.dialects.base import Columns
-from conveyor_connectors.sql.schema import Table
+from conveyor_connectors.sql.schema import VERSION_COLUMN, Table
 from conveyor_connectors.sql.writing.arrays import listed
 
 Shapes = Sequence[frozenset[str]] | None
@@ -63,6 +63,38 @@ def folded(
             for shape, group in groups.items()
         ]
         yield _taken(lists, keys, sorted(deleted.values())) if deleted else {}, upserts
+
+
+def versioned(
+    columns: Columns, shapes: Shapes, keys: Sequence[str], deletes: Set[int]
+) -> Iterator[tuple[bool, Columns]]:
+    """Yield groups of versioned changes, each with whether it deletes.
+
+    A change is dropped if a later one replaces all its columns. Changes are never combined, because
+    the stored version may be between theirs.
+    """
+    of_rows, versions = list(_keys(columns, keys)), listed(columns[VERSION_COLUMN])
+    order = sorted(range(len(versions)), key=versions.__getitem__)
+    if shapes is None and not deletes:
+        yield False, _taken(columns, columns, sorted({of_rows[at]: at for at in order}.values()))
+        return
+    shapes = shapes or [frozenset(columns)] * len(order)
+    deleted: dict[object, int] = {}
+    chains: dict[object, list[int]] = {}
+    for at in order:
+        earlier = chains.pop(key := of_rows[at], ())
+        if at in deletes:
+            deleted[key] = at
+        else:
+            chains[key] = [*(one for one in earlier if not shapes[one] <= shapes[at]), at]
+    if deleted:
+        yield True, _taken(columns, [*keys, VERSION_COLUMN], sorted(deleted.values()))
+    groups: dict[tuple[int, frozenset[str]], list[int]] = {}
+    for chain in chains.values():
+        for step, at in enumerate(chain):
+            groups.setdefault((step, shapes[at]), []).append(at)
+    for (_, shape), group in sorted(groups.items(), key=lambda one: one[0][0]):
+        yield False, _taken(columns, [name for name in columns if name in shape], sorted(group))
 
 
 def _unambiguous_runs(keys: Sequence[tuple[object, ...]]) -> Iterator[range]:

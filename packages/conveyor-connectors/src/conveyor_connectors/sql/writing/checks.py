@@ -13,12 +13,31 @@ from conveyor_connectors.sql.writing.writer import table_problem
 _PRIVILEGES = {
     "append": ("INSERT",),
     "ignore": ("SELECT", "INSERT"),
+    "changes": ("SELECT", "INSERT", "UPDATE", "DELETE"),
     "upsert": ("SELECT", "INSERT", "UPDATE", "DELETE"),
 }
 
 
 def check_sink(config: SqlSink, backend: Backend) -> list[Finding]:
     """Check a sink without changing anything."""
+    if config.mode != "changes":
+        return _check_table(config, backend)
+    names = [config.table_for(*name.split(".", 1)) for name in config.tables]
+    configs = [config.model_copy(update={"table": name}) for name in names]
+    if config.table and "{" not in config.table:
+        configs.append(config)
+    else:  # The source's tables are unknown here, so check the right to create one.
+        name = config.table if config.table and "{schema}" not in config.table else "{table}"
+        configs.append(config.model_copy(update={"table": name}))
+    findings = [found for one in configs for found in _check_table(one, backend)]
+    return [
+        one
+        for at, one in enumerate(findings)
+        if one not in findings[:at] and "{" not in one.subject
+    ]
+
+
+def _check_table(config: SqlSink, backend: Backend) -> list[Finding]:
     subject, evolves = f"table {config.table}", config.schema_ == "evolve"
     created = Finding(subject, "ok", "the sink will create it")
     if not isinstance(backend, FileBackend):

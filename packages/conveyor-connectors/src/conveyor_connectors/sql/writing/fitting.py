@@ -47,7 +47,7 @@ class Fitting:
             name: self._converted(values, self._known[name])
             for name, values in self._merged(names).items()
         }
-        if config.mode != "upsert":
+        if config.mode in ("append", "ignore"):
             self._fail(rows.deletes, "the record is a tombstone, which needs mode: upsert")
         for name in self.keys:
             missing = _nulls(self.columns[name]) if name in self.columns else range(rows.count)

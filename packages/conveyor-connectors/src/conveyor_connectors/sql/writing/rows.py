@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 
+from conveyor_connectors.change_records import TOMBSTONE
 from conveyor_connectors.column_types import HEADER, parse_types
 from conveyor_connectors.sql.dialects.base import Columns
 from conveyor_connectors.sql.schema import spelling
@@ -21,7 +22,6 @@ from conveyor_sdk import Reject
 from conveyor_sdk.destinations.formats.table_columns import columns_of
 from conveyor_sdk.wire import record_pb2
 
-TOMBSTONE = "conveyor-tombstone"
 FIELDS_MAX = 2000
 """No database has more columns. It also bounds the memory for records with disjoint fields."""
 

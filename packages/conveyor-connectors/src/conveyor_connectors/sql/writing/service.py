@@ -8,26 +8,36 @@ from typing import Any
 import numpy as np
 
 from conveyor_connectors.batch_sinks import batch_sink, json_records
+from conveyor_connectors.change_records import OPERATION
 from conveyor_connectors.sql.dialects.base import Backend
 from conveyor_connectors.sql.settings import SqlSink
+from conveyor_connectors.sql.writing.applier import Applier
 from conveyor_connectors.sql.writing.rows import Rows, is_tombstone, json_rows, table_rows
 from conveyor_connectors.sql.writing.writer import write_rows
 from conveyor_connectors.stage import Stage
-from conveyor_sdk import Sink
+from conveyor_sdk import Busy, Sink
 from conveyor_sdk.handlers.tabular.batches import Batch
 
 
 def build_sink(config: SqlSink, backend: Backend, stage: Stage) -> Sink:
     """Return the service of a SQL sink."""
-    database = backend.destination()
+    database, applier = backend.destination(), Applier(config)
 
     def write(batch: Batch, db: Any) -> None:
+        if config.mode == "changes":
+            applier.write(backend.session(db), batch)
+            return
+        if any(OPERATION in batch.records[place].headers for place in batch.inputs):
+            raise Busy(
+                f"table {config.table}: the input has change records, which mode: {config.mode}"
+                " would apply incorrectly. Set mode: changes"
+            )
         rows = _rows_of(batch, config.keys)
         write_rows(config, backend.session(db), rows, is_table=batch.is_of_tables)
 
     stage.resources.callback(backend.close)
-    service = batch_sink(stage, database, write, f"table {config.table}")
-    service.needs_order = config.mode == "upsert"
+    service = batch_sink(stage, database, write, f"table {config.table}".strip())
+    service.needs_order = config.mode in ("upsert", "changes")
     return service
 
 

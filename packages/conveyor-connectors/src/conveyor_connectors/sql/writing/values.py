@@ -65,6 +65,8 @@ def converted(values: list[Any], column: Column) -> tuple[list[Any], dict[int, s
 
 
 def _fit_unchanged(values: list[Any], column: Column) -> bool:
+    if column.kind == "verbatim":
+        return set(map(type, values)) <= {str, type(None)}
     wanted = {"text": str, "integer": int, "boolean": bool}.get(column.kind)
     if wanted is None or not set(map(type, values)) <= {wanted, type(None)}:
         return False
@@ -231,6 +233,7 @@ def _any(value: Any, column: Column) -> object:
 _CONVERTERS: dict[str, Callable[[Any, Column], object]] = {
     "text": _text,
     "other": _text,
+    "verbatim": _text,
     "integer": _integer,
     "float": _float,
     "decimal": _decimal,

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 from conveyor_connectors.connector import Finding
 from conveyor_connectors.sql.dialects.base import Session
-from conveyor_connectors.sql.schema import Table, spelling
+from conveyor_connectors.sql.schema import DELETED_COLUMN, VERSION_COLUMN, Column, Table, spelling
 from conveyor_connectors.sql.settings import SqlSink
 from conveyor_connectors.sql.writing import changes
 from conveyor_connectors.sql.writing.arrays import listed
@@ -13,7 +16,7 @@ from conveyor_connectors.sql.writing.rows import Rows
 from conveyor_sdk import Busy, Partial, Reject
 from conveyor_sdk.handlers.tabular.bad_rows import BAD_ROWS_MAX, TableRejected
 
-_ROUNDS = 3
+ROUNDS = 3
 """Another writer may create the table first, so that columns must be added in a second round."""
 
 
@@ -25,13 +28,19 @@ def write_rows(config: SqlSink, session: Session, rows: Rows, *, is_table: bool)
         Reject: The database has rejected a row, which the caller finds by bisection.
         Busy: The database is unavailable, or an operator must change the table.
     """
+    with located(config, rows), session.outcomes():
+        _write(config, session, rows, is_table=is_table)
+
+
+@contextmanager
+def located(config: SqlSink, rows: Rows) -> Iterator[None]:
+    """Add the table, and the key of a single row, to the reason of a `Reject`."""
     try:
-        with session.outcomes():
-            _write(config, session, rows, is_table=is_table)
+        yield
     except TableRejected:
         raise
     except Reject as error:
-        place = _place(config, rows, 0) if rows.count == 1 else f"table {config.table}"
+        place = place_of(config, rows, 0) if rows.count == 1 else f"table {config.table}"
         raise Reject(f"{place}: {error.reason}") from None
 
 
@@ -49,27 +58,42 @@ def table_problem(config: SqlSink, session: Session, table: Table | None) -> Fin
     if missing := [name for name in keys if name not in table.columns]:
         remedy = f"correct key; the table has {', '.join(table.columns):.300}"
         return Finding(subject, "error", f"it has no key column {missing[0]!r}", remedy)
-    if config.mode != "append" and not table.is_unique(keys):
+    own = [Column(VERSION_COLUMN, "text")] * (config.mode == "changes")
+    own += [Column(DELETED_COLUMN, "boolean")] * (config.deletes == "soft")
+    # The sink does not add these, because the table might be the source itself.
+    if absent := [session.planned(one, ()) for one in own if one.name not in table.columns]:
+        statements = "; ".join(session.add_statements(table, absent))
+        remedy = f"check that it is the copy and not the source, then run {statements};"
+        return Finding(subject, "error", f"it has no column {absent[0].name}", remedy)
+    if config.mode != "append" and keys and not table.is_unique(keys):
         message = f"mode: {config.mode} needs a unique index on {', '.join(keys)}"
         remedy = session.index_statement(config.table, keys, unique=True)
         return Finding(subject, "error", message, remedy)
     return None
 
 
+def usable_table(config: SqlSink, session: Session) -> Table | None:
+    """Return the table, or None if the sink must create it. A `table_problem` is `Busy`."""
+    table = session.describe(config.table)
+    if problem := table_problem(config, session, table):
+        raise Busy(f"{problem.subject}: {problem.message}. To fix it: {problem.remedy}")
+    return table
+
+
 def _write(config: SqlSink, session: Session, rows: Rows, *, is_table: bool) -> None:
-    for _ in range(_ROUNDS):
-        table = session.describe(config.table)
-        if problem := table_problem(config, session, table):
-            raise Busy(f"{problem.subject}: {problem.message}. To fix it: {problem.remedy}")
+    for _ in range(ROUNDS):
+        table = usable_table(config, session)
         only_deletes = len(rows.deletes) == rows.count and not rows.faults
         if table is None and only_deletes and config.mode == "upsert":
             return
         fitting = Fitting(config, session, table, rows)
         if is_table and len(fitting.faults) == rows.count > BAD_ROWS_MAX:
-            raise TableRejected(f"{_place(config, rows, 0)}: {fitting.faults[0]}")
+            raise TableRejected(f"{place_of(config, rows, 0)}: {fitting.faults[0]}")
         if fitting.faults:
             faults = fitting.faults.items()
-            raise Partial({at: Reject(f"{_place(config, rows, at)}: {why}") for at, why in faults})
+            raise Partial(
+                {at: Reject(f"{place_of(config, rows, at)}: {why}") for at, why in faults}
+            )
         if table is None:
             statements = [session.create_statement(config.table, fitting.new, fitting.keys)]
         elif fitting.new:
@@ -101,7 +125,7 @@ def _apply(config: SqlSink, session: Session, table: Table, fitting: Fitting, ro
                 session.merge(table, group, keys, update=True)
 
 
-def _place(config: SqlSink, rows: Rows, index: int) -> str:
+def place_of(config: SqlSink, rows: Rows, index: int) -> str:
     """Name the table, and a row's key if it has one."""
     fields = filter(None, (spelling(name, rows.fields) for name in config.keys))
     values = {name: listed(rows.fields[name][index : index + 1])[0] for name in fields}

@@ -1,0 +1,158 @@
+"""Splits a batch of change records into runs that share a source table and its columns."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+
+from conveyor_connectors.batch_sinks import json_records
+from conveyor_connectors.change_records import (
+    JSON_NULLS,
+    OPERATION,
+    OPERATIONS,
+    SOURCE,
+    VERSION,
+    SourceTable,
+    parse_names,
+    parse_source,
+)
+from conveyor_connectors.column_types import HEADER, parse_types
+from conveyor_connectors.sql.schema import DELETED_COLUMN, VERSION_COLUMN
+from conveyor_connectors.sql.writing.rows import Rows, json_rows, table_rows
+from conveyor_sdk import Partial, Reject
+from conveyor_sdk.handlers.tabular.bad_rows import TableRejected
+from conveyor_sdk.handlers.tabular.batches import Batch
+from conveyor_sdk.wire import record_pb2
+
+_is_version = re.compile(r"[0-9a-f-]{1,64}").fullmatch
+_raw_fields = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_KINDS: dict[str, str] = {one: one for one in OPERATIONS} | dict.fromkeys(
+    ("insert", "update", "delete"), "stream"
+)
+_NOT_A_CHANGE = (
+    f"the record has no valid headers {OPERATION} and {VERSION}, which mode: changes needs. Check"
+    " that the source captures changes, and that transforms keep the headers"
+)
+
+
+@dataclass(slots=True)
+class Run:
+    """Consecutive changes of one table.
+
+    Attributes:
+        kind: `snapshot`, `truncate`, `schema`, or `stream` for the other operations.
+        source: The source table.
+        types: The portable types of its columns.
+        indexes: The rows' indexes in the batch.
+        versions: The version of each record.
+        records: The metadata of each record.
+        payloads: The JSON of each record.
+        table: The rows, if the run is a single record with an Arrow table.
+    """
+
+    kind: str
+    source: SourceTable
+    types: dict[str, str]
+    indexes: list[int] = field(default_factory=list)
+    versions: list[str] = field(default_factory=list)
+    records: list[record_pb2.Record] = field(default_factory=list)
+    payloads: list[bytes] = field(default_factory=list)
+    table: pa.Table | None = None
+
+    def rows(self, keys: Sequence[str], *, soft_deletes: bool) -> Rows:
+        """Return the rows with the sink's own columns. A soft delete is an upsert."""
+        own = {VERSION_COLUMN: self.versions}
+        if self.kind in ("truncate", "schema"):
+            rows, own = Rows(0, {}, {}), {VERSION_COLUMN: []}
+        elif self.table is not None:
+            rows = table_rows(self.table)
+            own[VERSION_COLUMN] = pa.repeat(self.versions[0], rows.count)
+            if self.records[0].headers[OPERATION] == "delete":
+                rows.deletes = set(range(rows.count))
+        else:
+            rows = json_rows(self.payloads, self.records, keys)
+            self._restore_json(rows)
+        rows.fields |= own
+        rows.types |= {**self.types, VERSION_COLUMN: "text"}
+        if soft_deletes:
+            rows.fields[DELETED_COLUMN] = [at in rows.deletes for at in range(rows.count)]
+            rows.types[DELETED_COLUMN], rows.deletes = "boolean", set()
+        if rows.shapes is not None:
+            added = (VERSION_COLUMN, *[DELETED_COLUMN] * soft_deletes)
+            rows.shapes = [shape + added for shape in rows.shapes]
+        return rows
+
+    def _restore_json(self, rows: Rows) -> None:
+        """Restore what parsing has lost: JSON's own null, and the text of a `json` column."""
+        names = [name for name in rows.fields if self.types.get(name) == "json"]
+        exact = [name for name in names if self.source.native.get(name) in ("json", "longtext")]
+        for at, record in enumerate(self.records if names else ()):
+            if at in rows.faults or at in rows.deletes:
+                continue
+            texts = _raw_fields(self.payloads[at]) if exact else {}
+            nulls = parse_names(record.headers.get(JSON_NULLS, "[]"))
+            for name in names:
+                values = rows.fields[name]
+                if values[at] is None and name in nulls:
+                    values[at] = msgspec.Raw(b"null")
+                elif values[at] is not None and name in exact:
+                    values[at] = texts[name]
+
+
+def runs_of(batch: Batch) -> list[Run]:
+    """Return the runs in order of their tables' names, so that two writers lock them in one order.
+
+    Raises:
+        Partial: These records are not change records.
+        Reject: A table is not a change record.
+    """
+    if (found := json_records(batch)) is None:
+        return [_table_run(batch, place) for place in batch.inputs]
+    runs: list[Run] = []
+    open_runs: dict[tuple[str, str, str], Run] = {}
+    latest: dict[tuple[str, str], tuple[str, str, str]] = {}
+    faults = {}
+    for index, (payload, record) in enumerate(zip(*found, strict=True)):
+        header = record.headers.get
+        shape = _KINDS.get(header(OPERATION, ""), ""), header(SOURCE, ""), header(HEADER, "")
+        version = header(VERSION, "")
+        if (run := open_runs.get(shape)) is None or not _is_version(version):
+            try:
+                runs.append(run := _new_run(record))
+            except ValueError as error:
+                faults[index] = Reject(str(error))
+                continue
+            table = run.source.schema, run.source.name
+            open_runs.pop(latest.get(table, shape), None)
+            open_runs[shape], latest[table] = run, shape
+        run.indexes.append(index)
+        run.versions.append(version)
+        run.records.append(record)
+        run.payloads.append(payload)
+    if faults:
+        raise Partial(faults)
+    return sorted(runs, key=lambda one: (one.source.schema, one.source.name))
+
+
+def _new_run(record: record_pb2.Record) -> Run:
+    header = record.headers.get
+    if (kind := _KINDS.get(header(OPERATION, ""))) is None or not _is_version(header(VERSION, "")):
+        raise ValueError(_NOT_A_CHANGE)
+    return Run(kind, parse_source(header(SOURCE, "")), parse_types(header(HEADER, "")))
+
+
+def _table_run(batch: Batch, place: int) -> Run:
+    record = batch.records[place]
+    try:
+        run = _new_run(record)
+    except ValueError as error:
+        raise (TableRejected if len(batch.inputs) == 1 else Reject)(str(error)) from None
+    indexes = np.flatnonzero(batch.places == place)
+    run.table, run.indexes = batch.received.take(indexes), indexes.tolist()
+    run.records, run.versions = [record], [record.headers[VERSION]]
+    return run
