@@ -19,9 +19,15 @@ _OPTIONS = (
     "--innodb-buffer-pool-size=32M",
     "--innodb-flush-log-at-trx-commit=2",
     "--innodb-use-native-aio=0",
-    "--skip-log-bin",
     "--skip-name-resolve",
 )
+_BINLOG = (
+    "--log-bin=binlog",
+    "--binlog-format=ROW",
+    "--binlog-row-metadata=FULL",
+    "--sync-binlog=1",
+)
+_GTIDS = ("--gtid-mode=ON", "--enforce-gtid-consistency=ON")
 _ROOT = "CREATE USER root@'127.0.0.1';\nGRANT ALL ON *.* TO root@'127.0.0.1' WITH GRANT OPTION;\n"
 
 
@@ -68,6 +74,13 @@ def _initialization(command: list[str]) -> tuple[str, str]:
 @contextmanager
 def mysql_server() -> Iterator[int]:
     """Run a new server on loopback, whose user `root` has no password; yield its port."""
+    with mysql_process() as (port, _):
+        yield port
+
+
+@contextmanager
+def mysql_process(*, binlog: bool = False) -> Iterator[tuple[int, ServerProcess]]:
+    """Like `mysql_server`, but also yield the process. `binlog` prepares it for change capture."""
     (port,) = free_ports(1)
     with server_directory("mysql", in_memory=True) as directory:
         command = _command()
@@ -78,7 +91,7 @@ def mysql_server() -> Iterator[int]:
         command += ["--mysqlx=OFF"] if is_mysql else ["--innodb-log-file-size=8M"]
         subprocess.run(["mkdir", "data"], cwd=directory, check=True, **unprivileged())
         done = subprocess.run(
-            [*command, option, *[f"--init-file={directory}/init.sql"] * is_mysql],
+            [*command, "--skip-log-bin", option, *[f"--init-file={directory}/init.sql"] * is_mysql],
             input=script,
             text=True,
             capture_output=True,
@@ -88,5 +101,9 @@ def mysql_server() -> Iterator[int]:
         )
         assert done.returncode == 0, done.stderr[-3000:]
         command += ["--bind-address=127.0.0.1", f"--port={port}", f"--socket={directory}/socket"]
-        with ServerProcess(command, directory, lambda: _accepts_sessions(port), **unprivileged()):
-            yield port
+        logging = [*_BINLOG, *_GTIDS * is_mysql, f"--server-id={port}", "--log-slave-updates"]
+        command += logging if binlog else ["--skip-log-bin"]
+        with ServerProcess(
+            command, directory, lambda: _accepts_sessions(port), **unprivileged()
+        ) as process:
+            yield port, process

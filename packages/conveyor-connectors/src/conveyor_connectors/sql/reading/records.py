@@ -65,7 +65,7 @@ def _untyped(value: object) -> object:
     raise TypeError
 
 
-_FORMS: dict[str, Callable[[Any], object]] = {
+FORMS: dict[str, Callable[[Any], object]] = {
     "text": _exactly(str),
     "uuid": _exactly(str),
     "integer": _exactly(int),
@@ -95,7 +95,7 @@ class Records:
 
     def __init__(self, table: str, plan: Plan, *, is_loosely_typed: bool) -> None:
         self._table, self._plan, self._is_loose = table, plan, is_loosely_typed
-        self._forms = [_FORMS[one.portable_type.partition("(")[0]] for one in plan.selected]
+        self._forms = [FORMS[one.portable_type.partition("(")[0]] for one in plan.selected]
         self._names = [one.name for one in dict.fromkeys(plan.emitted)]
         self._types = {one.name: one.portable_type for one in plan.emitted if one.kind != "any"}
         self._headers = {HEADER: format_types(self._types)}

@@ -1,0 +1,203 @@
+"""Turns binlog events into change records, without buffering a transaction."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Any
+from uuid import UUID
+
+from conveyor_connectors.cdc.mysql import binlog
+from conveyor_connectors.cdc.mysql.binlog import Event
+from conveyor_connectors.cdc.mysql.gtids import TAGGED
+from conveyor_connectors.cdc.mysql.position import SEEK, Position
+from conveyor_connectors.cdc.mysql.server import Server
+from conveyor_connectors.cdc.mysql.statements import Effect, Statement
+from conveyor_connectors.cdc.mysql.table_map import TableMap
+from conveyor_connectors.cdc.mysql.tables import CapturedTable, Records
+from conveyor_connectors.cdc.mysql.wire import Buffer
+from conveyor_connectors.change_records import TRANSACTION, VERSION, Operation
+from conveyor_sdk import Busy, Reject
+
+if TYPE_CHECKING:
+    from conveyor_connectors.sources.mysql_cdc import MysqlCdcSource
+
+SAVEPOINTS_MAX = 10_000
+_OPERATIONS: dict[int, Operation] = {
+    23: "insert", 24: "update", 25: "delete",  # MariaDB
+    30: "insert", 31: "update", 32: "delete", binlog.PARTIAL_UPDATE: "update",
+}  # fmt: skip
+_UNSUPPORTED = {
+    26: "the server reports an incident, in which it failed to log changes",
+    34: "a transaction was logged without gtid_mode = ON",
+    40: "a transaction was logged with binlog_transaction_compression",
+    42: TAGGED,
+    **dict.fromkeys(range(165, 172), "an event was logged with log_bin_compress"),
+}
+_STANDALONE, _PREPARED_XA = 1, 64
+
+
+@dataclass(slots=True)
+class _Transaction:
+    """The open transaction. One that is standalone ends with its first statement."""
+
+    gtid: str = ""
+    time: datetime | None = None
+    is_standalone: bool = True
+    is_xa: bool = False
+    count: int = 0
+    tables: dict[int, tuple[TableMap, Records] | None] = field(default_factory=dict)
+    savepoints: dict[str, int] = field(default_factory=dict)
+    to_copy: set[int] = field(default_factory=set)
+
+
+class Changes:
+    """Follows one replication connection, and moves the position."""
+
+    def __init__(
+        self,
+        config: MysqlCdcSource,
+        server: Server,
+        tables: Sequence[CapturedTable],
+        position: Position,
+    ) -> None:
+        self._config, self._server, self._position, self._tables = config, server, position, tables
+        self._by_place = {one.place: one for one in tables}
+        self._maps: dict[str, tuple[bytes, TableMap, Records]] = {}
+        self._open = _Transaction()
+
+    def of(self, event: Event) -> Iterator[object]:
+        """Yield an event's records with their positions. Raise `Reject` rather than skip any."""
+        try:
+            yield from self._handle(event)
+        except (ValueError, LookupError) as error:
+            where = (
+                f"{self._server.backend.label} at GTID {self._open.gtid or self._position.gtids}"
+            )
+            raise Reject(f"cannot follow the binlog of {where:.200}: {error}. {SEEK}") from error
+
+    def _handle(self, event: Event) -> Iterator[object]:
+        if event.code in _OPERATIONS:
+            yield from self._rows(event)
+        elif event.code == binlog.TABLE_MAP:
+            self._map(event.body)
+        elif event.code in (binlog.MARIADB_GTID, binlog.MYSQL_GTID):
+            self._begin(event)
+        elif event.code in (binlog.XID, binlog.XA_PREPARE):
+            self._commit()
+        elif event.code in (binlog.QUERY, binlog.LOAD_QUERY):
+            yield from self._query(event)
+        elif event.code in _UNSUPPORTED:
+            raise ValueError(_UNSUPPORTED[event.code])
+
+    def _begin(self, event: Event) -> None:
+        if self._open.count:
+            raise ValueError("the server crashed while it was logging the transaction")
+        data, time = event.body, datetime.fromtimestamp(event.seconds, UTC)
+        if event.code == binlog.MARIADB_GTID:
+            number, domain, flags = data.integer(8), data.integer(4), data.integer(1)
+            gtid = f"{domain}-{event.server_id}-{number}"
+        else:
+            gtid, flags = f"{UUID(bytes=data.take(17)[1:])}:{data.integer(8)}", _STANDALONE
+        self._open = _Transaction(gtid, time, bool(flags & _STANDALONE), bool(flags & _PREPARED_XA))
+
+    def _commit(self) -> None:
+        ended, self._open = self._open, _Transaction()
+        self._position.commit(ended.gtid)
+        for index in ended.to_copy:
+            self._position.set_copy(index, is_needed=True)
+
+    def _map(self, data: Buffer) -> None:
+        number, _ = data.integer(6), data.take(2)
+        database, name = (
+            self._server.folded(data.take(data.integer(1) + 1)[:-1].decode()) for _ in range(2)
+        )
+        self._open.tables[number] = None
+        if table := self._by_place.get((database, name)):
+            body = data.read()
+            if table.name not in self._maps or self._maps[table.name][0] != body:
+                logged = TableMap(Buffer(body), self._server, table.columns)
+                self._maps[table.name] = body, logged, table.records(logged.columns, logged.key)
+            self._open.tables[number] = self._maps[table.name][1:]
+
+    def _rows(self, event: Event) -> Iterator[object]:
+        data, operation = event.body, _OPERATIONS[event.code]
+        if (table := self._open.tables[data.integer(6)]) is None:
+            return
+        if self._open.is_xa:
+            raise ValueError("XA transactions are not supported, because they may still roll back")
+        if event.code == binlog.PARTIAL_UPDATE:
+            raise ValueError("a row was logged with binlog_row_value_options = PARTIAL_JSON")
+        data.take(2)
+        if event.code >= 30:
+            data.take(data.integer(2) - 2)
+        logged, records = table
+        for images in logged.rows(data, 2 if operation == "update" else 1):
+            if operation == "update" and records.has_new_key(*images):
+                yield from self._change(records, "delete", images[0])
+                yield from self._change(records, "insert", images[1])
+            else:
+                yield from self._change(records, operation, images[-1])
+
+    def _change(
+        self, records: Records, operation: Operation, row: Sequence[Any] = ()
+    ) -> Iterator[object]:
+        """A reader resumes at the start of a transaction, and skips what it has emitted."""
+        current, stored = self._open, self._position.stored
+        current.count += 1
+        if stored.current == current.gtid and current.count <= stored.count:
+            return
+        stored.current, stored.count = current.gtid, current.count
+        headers = {VERSION: self._position.version(current.count), TRANSACTION: current.gtid}
+        record = (
+            records.of(operation, row, headers, current.time)
+            if row
+            else records.notice(operation, headers)
+        )
+        yield record, self._position.value()
+
+    def _query(self, event: Event) -> Iterator[object]:
+        data, current = event.body, self._open
+        data.take(8)
+        size, _, status_size = data.integer(1), data.take(2), data.integer(2)
+        data.take(status_size + 13 * (event.code == binlog.LOAD_QUERY))
+        database, text = data.take(size + 1)[:-1].decode(), data.read().decode(errors="replace")
+        statement = Statement(self._server.folded(text), self._server.folded(database))
+        shape = statement.shape
+        if shape.startswith(("BEGIN ", "XA START ")) or shape.endswith(" START TRANSACTION "):
+            current.is_standalone, current.is_xa = False, shape.startswith("XA ")
+        elif shape.startswith("SAVEPOINT "):
+            if len(current.savepoints) >= SAVEPOINTS_MAX:
+                current.savepoints.clear()
+            current.savepoints[statement.tokens[-1].lower()] = current.count
+        elif shape.startswith("ROLLBACK "):
+            if current.savepoints.get(statement.tokens[-1].lower(), 0) != current.count:
+                raise ValueError(
+                    "logged rows were rolled back, in a transaction that also used a temporary or "
+                    "non-transactional table"
+                )
+        else:
+            for index, table in enumerate(self._tables):
+                if (effect := statement.effect(table.place)) is not Effect.NONE:
+                    yield from self._affect(index, effect, statement)
+        if current.is_standalone or shape in ("COMMIT ", "ROLLBACK "):
+            self._commit()
+
+    def _affect(self, index: int, effect: Effect, statement: Statement) -> Iterator[object]:
+        config, table, verb = self._config, self._tables[index], statement.shape.split()[0]
+        if effect is Effect.UNLOGGED:
+            raise ValueError(f"{verb} on {table.name} was logged without binlog_format = ROW")
+        if effect is Effect.REMOVAL and config.truncate == "stop":
+            raise Busy(
+                f"{verb} has removed or replaced rows of table {table.name} at GTID "
+                f"{self._open.gtid}. Set truncate: apply to delete them downstream, or truncate: "
+                "ignore to keep them"
+            )
+        table.refresh()
+        self._maps.pop(table.name, None)
+        empties = effect is Effect.REMOVAL and config.truncate == "apply"
+        yield from self._change(table.records(), "truncate" if empties else "schema")
+        copies = empties or (config.snapshot == "initial" and config.after_alter == "snapshot")
+        if copies and effect is not Effect.SCHEMA and verb != "TRUNCATE":
+            self._open.to_copy.add(index)
