@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextvars import ContextVar
 from dataclasses import dataclass
 
 from conveyor_sdk.record import Record
@@ -29,6 +31,34 @@ class Backlog:
     """
 
     records: int
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicationLag:
+    """Reports how far a partition is behind the log of a database, for status and metrics.
+
+    Attributes:
+        seconds: The age of the oldest unread change, if it is known.
+        unread_bytes: The size of the unread log, if it is known.
+        retained_bytes: The size of the log that the server keeps for this source, if any.
+        activity: The current step of a snapshot. Empty while the source follows the log.
+        warning: What an operator should attend to.
+    """
+
+    seconds: float | None = None
+    unread_bytes: int | None = None
+    retained_bytes: int | None = None
+    activity: str = ""
+    warning: str = ""
+
+    def report(self) -> None:
+        """Report from a task that the generator has started, which backpressure does not stop."""
+        if (listener := lag_listener.get()) is not None:
+            listener(self)
+
+
+lag_listener: ContextVar[Callable[[ReplicationLag], None] | None] = ContextVar("lag", default=None)
+"""Receives the reports of the current partition."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,6 +13,7 @@ from conveyor_cli.context import CommandContext, connected_command
 from conveyor_cli.display.data_effects import effect_data, effect_lines
 from conveyor_cli.display.forecast_views import FORECAST_S, forecast_data, forecast_lines
 from conveyor_cli.display.output import print_data
+from conveyor_cli.display.slot_warnings import warn_about_slots
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import NotFoundError
@@ -77,6 +78,7 @@ def delete(
     output names them, and `conveyor purge` removes them.
     """
     keys = _keys(kind, name, namespace, paths)
+    context.run(lambda client: _warn(client, keys))
     if not (yes or dry_run) and sys.stdin.isatty():
         listed = "\n".join(f"  {key}" for key in keys)
         click.confirm(f"Delete\n{listed}\n?", abort=True, err=True)
@@ -117,6 +119,12 @@ def delete(
     if absent and not ignore_not_found:
         noun = "document does" if absent == 1 else "documents do"
         raise CommandFailed(f"{absent} {noun} not exist", ExitCode.NOT_FOUND)
+
+
+async def _warn(client: RouterAdminClient, keys: Sequence[DocumentKey]) -> None:
+    for key in keys:
+        if key.kind == "Pipeline":
+            await warn_about_slots(client, key.namespace, key.name)
 
 
 async def _gone(client: RouterAdminClient, key: DocumentKey, deadline: float) -> bool:

@@ -5,6 +5,7 @@ import click
 from conveyor_cli.arguments.qualified_names import qualified_pipeline
 from conveyor_cli.context import CommandContext, connected_command
 from conveyor_cli.display.output import print_data
+from conveyor_cli.display.slot_warnings import warn_about_slots
 from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_operations.pipelines.pausing import enable
 from conveyor_raft.cli.lazy_group import examples
@@ -28,6 +29,7 @@ def pause(context: CommandContext, *, pipeline: str, namespace: str) -> None:
     This sets `enabled: false` in the pipeline's document. Applying a manifest without that setting
     resumes the pipeline.
     """
+    context.run(lambda client: warn_about_slots(client, namespace, pipeline))
     _enable(context, namespace, pipeline, enabled=False)
 
 

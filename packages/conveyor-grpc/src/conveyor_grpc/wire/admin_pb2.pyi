@@ -1396,6 +1396,7 @@ class StageStatus(_message.Message):
     RECENT_FIELD_NUMBER: _builtins.int
     CONNECTOR_SERVICE_FIELD_NUMBER: _builtins.int
     HOSTS_FIELD_NUMBER: _builtins.int
+    ORIGIN_FIELD_NUMBER: _builtins.int
     POLICIES_FIELD_NUMBER: _builtins.int
     stage: _builtins.str
     kind: _builtins.str
@@ -1410,6 +1411,8 @@ class StageStatus(_message.Message):
     """The database that the instances must use, as in Call. Empty allows any."""
     connector_service: _builtins.str
     """For a connector stage that has hosts: the name under which they register its service."""
+    origin: _builtins.str
+    """The input that a source's positions belong to."""
     @_builtins.property
     def instances(self) -> _containers.RepeatedCompositeFieldContainer[Global___InstanceStatus]: ...
     @_builtins.property
@@ -1442,11 +1445,12 @@ class StageStatus(_message.Message):
         recent: Global___RecentCounts | None = ...,
         connector_service: _builtins.str = ...,
         hosts: _abc.Iterable[_builtins.str] | None = ...,
+        origin: _builtins.str = ...,
         policies: _abc.Iterable[_policy_report_pb2.PolicyReport] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_records_per_second", b"_records_per_second", "recent", b"recent", "records_per_second", b"records_per_second", "total", b"total"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_records_per_second", b"_records_per_second", "connector_service", b"connector_service", "database", b"database", "hosts", b"hosts", "instances", b"instances", "kind", b"kind", "policies", b"policies", "recent", b"recent", "records_per_second", b"records_per_second", "service_name", b"service_name", "stage", b"stage", "total", b"total", "wanted", b"wanted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_records_per_second", b"_records_per_second", "connector_service", b"connector_service", "database", b"database", "hosts", b"hosts", "instances", b"instances", "kind", b"kind", "origin", b"origin", "policies", b"policies", "recent", b"recent", "records_per_second", b"records_per_second", "service_name", b"service_name", "stage", b"stage", "total", b"total", "wanted", b"wanted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__records_per_second: _TypeAlias = _typing.Literal["records_per_second"]  # noqa: Y015
     _WhichOneofArgType__records_per_second: _TypeAlias = _typing.Literal["_records_per_second", b"_records_per_second"]  # noqa: Y015

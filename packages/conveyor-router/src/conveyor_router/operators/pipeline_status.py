@@ -141,6 +141,7 @@ class PipelineStatuses:
                     hosts=record.hosts.get(stage.id, ()),
                     wanted=stage.parallelism or int(stage.id in record.hosts),
                     database=record.databases.get(stage.id, ""),
+                    origin=record.origins.get(stage.id, ""),
                     total=plane.counters.total(pipeline_id, stage.id),
                     records_per_second=(
                         None

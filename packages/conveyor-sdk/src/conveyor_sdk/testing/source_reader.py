@@ -307,7 +307,8 @@ class SourceReader:
                 await self._advance(partition, answer.progress)
                 continue
             if answer.backlog is not None:
-                self._result.backlogs[self._prefix + partition.name] = answer.backlog.records
+                if not answer.backlog.HasField("replication"):
+                    self._result.backlogs[self._prefix + partition.name] = answer.backlog.records
                 continue
             if answer.failure is not None:
                 self._result.source_failures[self._prefix + partition.name] = answer.failure.reason

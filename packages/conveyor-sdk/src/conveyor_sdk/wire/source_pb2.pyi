@@ -386,21 +386,73 @@ class SourceBacklog(_message.Message):
 
     PARTITION_FIELD_NUMBER: _builtins.int
     RECORDS_FIELD_NUMBER: _builtins.int
+    REPLICATION_FIELD_NUMBER: _builtins.int
     partition: _builtins.str
     records: _builtins.int
+    @_builtins.property
+    def replication(self) -> Global___ReplicationLag:
+        """If set, `records` is ignored."""
+
     def __init__(
         self,
         *,
         partition: _builtins.str = ...,
         records: _builtins.int = ...,
+        replication: Global___ReplicationLag | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["replication", b"replication"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["partition", b"partition", "records", b"records"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["partition", b"partition", "records", b"records", "replication", b"replication"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___SourceBacklog: _TypeAlias = SourceBacklog  # noqa: Y015
+
+@_typing.final
+class ReplicationLag(_message.Message):
+    """How far a source is behind the log of a database. Unknown figures are unset."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SECONDS_FIELD_NUMBER: _builtins.int
+    UNREAD_BYTES_FIELD_NUMBER: _builtins.int
+    RETAINED_BYTES_FIELD_NUMBER: _builtins.int
+    ACTIVITY_FIELD_NUMBER: _builtins.int
+    WARNING_FIELD_NUMBER: _builtins.int
+    seconds: _builtins.float
+    unread_bytes: _builtins.int
+    retained_bytes: _builtins.int
+    """The log that the server keeps for this source."""
+    activity: _builtins.str
+    """The step of the snapshot; empty while streaming."""
+    warning: _builtins.str
+    def __init__(
+        self,
+        *,
+        seconds: _builtins.float | None = ...,
+        unread_bytes: _builtins.int | None = ...,
+        retained_bytes: _builtins.int | None = ...,
+        activity: _builtins.str = ...,
+        warning: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_retained_bytes", b"_retained_bytes", "_seconds", b"_seconds", "_unread_bytes", b"_unread_bytes", "retained_bytes", b"retained_bytes", "seconds", b"seconds", "unread_bytes", b"unread_bytes"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_retained_bytes", b"_retained_bytes", "_seconds", b"_seconds", "_unread_bytes", b"_unread_bytes", "activity", b"activity", "retained_bytes", b"retained_bytes", "seconds", b"seconds", "unread_bytes", b"unread_bytes", "warning", b"warning"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__retained_bytes: _TypeAlias = _typing.Literal["retained_bytes"]  # noqa: Y015
+    _WhichOneofArgType__retained_bytes: _TypeAlias = _typing.Literal["_retained_bytes", b"_retained_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__seconds: _TypeAlias = _typing.Literal["seconds"]  # noqa: Y015
+    _WhichOneofArgType__seconds: _TypeAlias = _typing.Literal["_seconds", b"_seconds"]  # noqa: Y015
+    _WhichOneofReturnType__unread_bytes: _TypeAlias = _typing.Literal["unread_bytes"]  # noqa: Y015
+    _WhichOneofArgType__unread_bytes: _TypeAlias = _typing.Literal["_unread_bytes", b"_unread_bytes"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__retained_bytes) -> _WhichOneofReturnType__retained_bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__seconds) -> _WhichOneofReturnType__seconds | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__unread_bytes) -> _WhichOneofReturnType__unread_bytes | None: ...
+
+Global___ReplicationLag: _TypeAlias = ReplicationLag  # noqa: Y015
 
 @_typing.final
 class Revoked(_message.Message):

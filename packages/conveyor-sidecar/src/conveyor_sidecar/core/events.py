@@ -16,6 +16,7 @@ from enum import Enum
 
 from conveyor_registry.model.rate_shares import Grant
 from conveyor_sdk.carrier.frame import Frame
+from conveyor_sdk.carrier.policy_report import PolicyReport
 from conveyor_sidecar.core.messages import LaneMessage
 from conveyor_sidecar.core.table import InstanceKey, PartitionKey, Table
 
@@ -305,12 +306,13 @@ class SourceSkipped:
 
 @dataclass(slots=True)
 class SourceBacklog:
-    """The source has this many records left to read in a partition."""
+    """The source has this many records left to read in a partition, or else reports its `lag`."""
 
     source: InstanceKey
     stream: int
     partition: str
     records: int
+    lag: PolicyReport | None = None
 
 
 @dataclass(slots=True)

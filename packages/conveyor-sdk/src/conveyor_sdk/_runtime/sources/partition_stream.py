@@ -15,7 +15,7 @@ is reported and the source continues. A value that cannot be encoded is handled 
 dead letter names the offending field and shows the value (`placeholders.py`).
 
 An `Advance` is sent after all earlier records, unless a later record or `Advance` replaces it.
-A `Backlog` is sent before the next batch. Neither needs credit.
+A `Backlog` is sent before the next batch, and a `ReplicationLag` at once. None needs credit.
 
 Tables pass through `table_queue.py`, and each of their cuts is a batch of its own.
 
@@ -57,7 +57,7 @@ from conveyor_sdk.handlers.sources import Source
 from conveyor_sdk.positions.log_offsets import LogOffset, LogTracker, Progress
 from conveyor_sdk.positions.position import checked_offset, log_identity
 from conveyor_sdk.record import PAYLOAD_BYTES_MAX, Record, in_source, other_fields
-from conveyor_sdk.source_events import Advance, Backlog, Unreadable
+from conveyor_sdk.source_events import Advance, Backlog, ReplicationLag, Unreadable, lag_listener
 from conveyor_sdk.values.codec import encode, with_payload
 from conveyor_sdk.values.json_forms import depicted
 from conveyor_sdk.wire import closed_pb2, record_pb2, source_pb2, tables_pb2
@@ -75,7 +75,7 @@ REOPEN_AFTER_S = 1.0
 """The delay before an unbounded source's generator is restarted after it returns."""
 _BACKLOG_MAX = 2**63 - 1
 _EXCERPT_BYTES = 4000
-_EVENTS = frozenset({Advance, Backlog, Unreadable})
+_EVENTS = frozenset({Advance, Backlog, ReplicationLag, Unreadable})
 _log = logging.getLogger("conveyor_sdk.partition_stream")
 
 _troubles: WeakKeyDictionary[Source, dict[str, str]] = WeakKeyDictionary()
@@ -127,6 +127,7 @@ class PartitionStream:
         """The opaque position of an unsent `Advance`. It applies while it is `_last_mark`."""
         self._backlog: int | None = None
         self._sent_backlog: int | None = None
+        self._lag_write: asyncio.Future[Any] | None = None
         self._writing = False
         self._stopping = False
         self._interrupted = False
@@ -154,6 +155,8 @@ class PartitionStream:
             await asyncio.gather(*self._tasks, return_exceptions=True)
             if self._linger is not None:
                 self._linger.cancel()
+            if self._lag_write is not None:
+                self._lag_write.cancel()
 
     def stop(self) -> None:
         """Make `run` end soon: stop reading, and drop records that are not being sent yet."""
@@ -180,6 +183,7 @@ class PartitionStream:
 
     async def _read(self, context: Context) -> None:
         in_source.set(True)  # This applies only to this task.
+        lag_listener.set(self._note_lag)
         try:
             await self._read_on(context)
             while not (self._source.bounded or self._stopping):
@@ -241,9 +245,11 @@ class PartitionStream:
                 self._advance(position)
             case Backlog(records):
                 self._note_backlog(records)
+            case ReplicationLag():
+                self._note_lag(item)
             case (Unreadable() as unreadable, position):
                 await self._take_unreadable(unreadable, position)
-            case (Advance() | Backlog() as event, _):
+            case (Advance() | Backlog() | ReplicationLag() as event, _):
                 raise TypeError(f"yield {type(event).__name__}(...) alone, without a position")
             case (value, position):
                 await self._take_table(value, position)
@@ -278,6 +284,23 @@ class PartitionStream:
             # An estimate can be negative, for example if it uses a cached end offset.
             self._backlog = min(max(int(records), 0), _BACKLOG_MAX)
             self._wake_idle_sender()
+
+    def _note_lag(self, lag: ReplicationLag) -> None:
+        """Bypass the sender, which may wait for credit. Drop a report while another is unsent."""
+        is_free = not self._interrupted and (self._lag_write is None or self._lag_write.done())
+        if is_free and source_pb2.SOURCE_FEATURE_BACKLOG in self._understood:
+            figures = source_pb2.ReplicationLag(
+                seconds=lag.seconds and max(lag.seconds, 0),
+                unread_bytes=lag.unread_bytes and max(lag.unread_bytes, 0),
+                retained_bytes=lag.retained_bytes and max(lag.retained_bytes, 0),
+                activity=lag.activity,
+                warning=lag.warning,
+            )
+            backlog = source_pb2.SourceBacklog(partition=self.name, replication=figures)
+            message = source_pb2.ReadResponse(backlog=backlog).SerializeToString()
+            self._lag_write = asyncio.ensure_future(self._write(message))
+            # The sender notices a broken stream.
+            self._lag_write.add_done_callback(lambda done: done.cancelled() or done.exception())
 
     async def _take_unreadable(self, unreadable: Unreadable, position: object) -> None:
         record = self._placeholders.record_of(unreadable, position)
@@ -326,7 +349,7 @@ class PartitionStream:
     def _take(self, item: object) -> bool:
         """Add a single record to the run. Return False if the item is a table or an event."""
         if not isinstance(item, tuple) or len(item) != 2:
-            if isinstance(item, Advance | Backlog):
+            if isinstance(item, Advance | Backlog | ReplicationLag):
                 return False
             raise TypeError(f"a source must yield (value, position) pairs, not {depicted(item)}")
         value, position = item

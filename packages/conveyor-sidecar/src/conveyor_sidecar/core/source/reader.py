@@ -21,6 +21,7 @@ from functools import partial
 from itertools import islice
 
 from conveyor_sdk.carrier.frame import Frame
+from conveyor_sdk.carrier.policy_report import PolicyReport
 from conveyor_sidecar.core.account.statistics import OpenRecords
 from conveyor_sidecar.core.context import LOCAL, EngineContext
 from conveyor_sidecar.core.edges.edge_sender import LaneTransport
@@ -130,6 +131,7 @@ class Reader:
         self._doubted_ms: dict[Partition, int] = {}  # See `_unread`.
         self._released: dict[Partition, None] = {}
         self._backlogs: dict[str, int] = {}
+        self._lags: dict[str, PolicyReport] = {}
         self._opening: Timer | None = None
         self._marking: Timer | None = None
         self._stream: int | None = None
@@ -177,6 +179,8 @@ class Reader:
         if unread := self._unread():
             found.unread = len(unread)
             found.problem = f"partition {unread[0].key.partition}: {unread[0].problem}"
+        elif self.service is not None:  # Otherwise the figures are out of date.
+            found.policies += self._lags.values()
         if self._backlogs:
             found.source_backlog = sum(self._backlogs.values())
         found.refused = self._letters.refused(self.key)
@@ -254,6 +258,7 @@ class Reader:
             return
         del self.partitions[partition.key.partition]
         self._backlogs.pop(partition.key.partition, None)
+        self._lags.pop(partition.key.partition, None)
         if partition.pushed:
             self._send_mark(partition, stops=True)
         self._revoke(partition)
@@ -347,8 +352,12 @@ class Reader:
 
     def note_backlog(self, event: SourceBacklog) -> None:
         """Keep a partition's latest backlog for the statistics."""
-        if self._current(event.stream, event.partition) is not None:
+        if self._current(event.stream, event.partition) is None:
+            return
+        if event.lag is None:
             self._backlogs[event.partition] = event.records
+        else:
+            self._lags[event.partition] = event.lag
 
     def finished(self, stream: int, name: str) -> None:
         """Note that a bounded partition has no more records."""

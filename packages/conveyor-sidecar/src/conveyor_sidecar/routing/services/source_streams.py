@@ -57,6 +57,7 @@ from conveyor_sidecar.routing.services.call_failures import Status
 from conveyor_sidecar.routing.services.event_times import event_time_us, now_us
 from conveyor_sidecar.routing.services.gathered_batches import CheckedBatch, GatheredBatches
 from conveyor_sidecar.routing.services.missing_method import lacks_method
+from conveyor_sidecar.routing.services.replication_reports import replication_report
 from conveyor_sidecar.routing.services.secrets import (
     SecretMissing,
     service_config,
@@ -440,7 +441,9 @@ class _Stream:
             return
         if (backlog := answer.backlog) is not None:
             records = min(backlog.records, _BACKLOG_MAX)
-            post(SourceBacklog(effect.source, effect.stream, backlog.partition, records))
+            has_lag = backlog.HasField("replication")
+            lag = replication_report(backlog.replication) if has_lag else None
+            post(SourceBacklog(effect.source, effect.stream, backlog.partition, records, lag))
             return
         self._gathered.flush()
         if last := answer.finished or answer.revoked or answer.failure:
