@@ -8,6 +8,7 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
+from typing import Any
 from urllib.parse import urlsplit
 
 import psycopg
@@ -18,6 +19,8 @@ from harness.servers.programs import conda_program
 
 VERSIONS = ("18", "14")
 """The default version first, then the oldest that is tested."""
+LOGICAL = {"wal_level": "logical", "max_replication_slots": 100, "max_wal_senders": 50}
+"""The settings of a server for change data capture."""
 
 
 def postgresql_program(name: str = "postgres") -> Path:
@@ -44,13 +47,20 @@ def accepts_sessions(uri: str) -> bool:
 class PostgresServer(ServerProcess):
     """A new cluster in `directory`, which trusts every role. `uri` is that of its superuser."""
 
-    def __init__(self, directory: Path, **settings: object) -> None:
+    def __init__(
+        self, directory: Path, standby_of: PostgresServer | None = None, **settings: object
+    ) -> None:
         (self.port,) = free_ports(1)
         self.uri = f"postgresql://postgres@127.0.0.1:{self.port}/postgres"
         self.data = directory / "data"
-        options = ("--username=postgres", "--auth=trust", "--encoding=UTF8", "--locale=C")
+        program = "initdb"
+        options = ["--username=postgres", "--auth=trust", "--encoding=UTF8", "--locale=C"]
+        if standby_of:
+            program = "pg_basebackup"
+            options = ["-d", standby_of.uri, "--checkpoint=fast", "--write-recovery-conf"]
+            options += ["--create-slot", f"--slot=standby_{self.port}"]
         subprocess.run(
-            [postgresql_program("initdb"), *options, "--no-sync", self.data],
+            [postgresql_program(program), *options, "--no-sync", "-D", self.data],
             cwd=directory,
             stdout=subprocess.DEVNULL,
             check=True,
@@ -70,21 +80,21 @@ class PostgresServer(ServerProcess):
 
 
 @contextmanager
-def postgresql_server(**settings: object) -> Iterator[PostgresServer]:
+def postgresql_server(**settings: Any) -> Iterator[PostgresServer]:
     """Run a server with these settings, for a test that restarts or reconfigures it."""
     with server_directory("postgresql") as directory, PostgresServer(directory, **settings) as one:
         yield one
 
 
 @contextmanager
-def shared_postgresql() -> Iterator[str]:
+def shared_postgresql(**settings: Any) -> Iterator[str]:
     """Run a server that avoids the disk; yield the URI of its superuser.
 
     Each test's database has 300 files, and syncing and deleting them takes longer than most tests.
     """
     with (
         server_directory("postgresql", in_memory=True) as directory,
-        PostgresServer(directory, fsync="off", max_wal_size="128MB") as server,
+        PostgresServer(directory, fsync="off", max_wal_size="128MB", **settings) as server,
     ):
         yield server.uri
 

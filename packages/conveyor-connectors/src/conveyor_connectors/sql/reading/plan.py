@@ -94,7 +94,7 @@ class Plan:
         conditions = [
             session.is_within(sql, session.bound(first, latest[0], values), seconds),
             f"{sql} <= {session.bound(first, latest[0], values)}",
-            f"NOT {self._follows(latest, values)}",
+            f"NOT {follows(self._session, self.order, latest, values)}",
         ]
         return self._fetch(conditions, after, values)
 
@@ -107,29 +107,13 @@ class Plan:
         self, conditions: list[str], after: Place | None, values: list[object]
     ) -> Sequence[Sequence[Any]]:
         if after is not None:
-            conditions.append(self._follows(after, values))
+            conditions.append(follows(self._session, self.order, after, values))
         selected = ", ".join(self._session.selected(one, self._sql(one)) for one in self.selected)
         return self._session.query(
             f"SELECT {selected} FROM {self._table.sql} AS t WHERE {' AND '.join(conditions)}"
             f" ORDER BY {', '.join(map(self._sql, self.order))} LIMIT {self._config.batch_size}",
             values,
         )
-
-    def _follows(self, place: Place, values: list[object]) -> str:
-        """Return the condition that a row sorts after a place."""
-        names = list(map(self._sql, self.order))
-
-        def bound(at: int) -> str:
-            return self._session.bound(self.order[at], place[at], values)
-
-        if self._session.compares_rows:
-            return f"(({', '.join(names)}) > ({', '.join(map(bound, range(len(names))))}))"
-        start = f"{names[0]} >= {bound(0)}"
-        cases = [
-            " AND ".join(f"{names[at]} {'=>'[at == last]} {bound(at)}" for at in range(last + 1))
-            for last in range(len(names))
-        ]
-        return f"({start} AND ({' OR '.join(cases)}))"
 
     def _sql(self, column: Column) -> str:
         """Without the table's alias, ORDER BY would sort by the selected text of that name."""
@@ -164,3 +148,20 @@ class Plan:
 
     def _may_hold_times(self, column: Column) -> bool:
         return self._session.is_loosely_typed and column.kind in ("text", "any")
+
+
+def follows(session: Session, order: Sequence[Column], place: Place, values: list[object]) -> str:
+    """Return the condition that a row of the table `t` sorts after a place."""
+    names = [f"t.{session.quote(one.name)}" for one in order]
+
+    def bound(at: int) -> str:
+        return session.bound(order[at], place[at], values)
+
+    if session.compares_rows:
+        return f"(({', '.join(names)}) > ({', '.join(map(bound, range(len(names))))}))"
+    start = f"{names[0]} >= {bound(0)}"
+    cases = [
+        " AND ".join(f"{names[at]} {'=>'[at == last]} {bound(at)}" for at in range(last + 1))
+        for last in range(len(names))
+    ]
+    return f"({start} AND ({' OR '.join(cases)}))"

@@ -1,0 +1,1 @@
+"""Change data capture: sources that follow the log of a database."""

@@ -1,0 +1,150 @@
+from contextlib import suppress
+
+import psutil
+import psycopg
+import pytest
+from harness.servers.postgresql import LOGICAL, postgresql_server, version
+
+from conveyor_connectors.testing import Stopped
+from conveyor_connectors.testing.background import wait_until
+
+pytestmark = [pytest.mark.long, pytest.mark.servers]
+
+
+def wait_for_status_messages(db, count):
+    seen = set()
+    time = "(SELECT reply_time FROM pg_stat_replication WHERE pid = active_pid)"
+    wait_until(lambda: seen.add(db.slot(time)) or len(seen) > count, "status messages", 60)
+
+
+def confirm_everything(db, reader):
+    ((end,),) = db.sql("SELECT pg_current_wal_flush_lsn()")
+
+    def is_confirmed():
+        steps = len(reader.steps)
+        db.sql("SELECT pg_logical_emit_message(true, 'another application', '')")
+        reader.read_until(lambda _: len(reader.steps) > steps, "a new position")
+        reader.commit()
+        return db.slot(f"confirmed_flush_lsn >= '{end}'")
+
+    wait_until(is_confirmed, "the slot to advance", 60)
+
+
+def test_only_whole_committed_transactions_are_confirmed(db):
+    reader = db.streaming()
+    start = db.slot("confirmed_flush_lsn")
+    db.sql("INSERT INTO t VALUES (1), (2)", "INSERT INTO t VALUES (3)")
+    reader.read(3)
+    wait_for_status_messages(db, 3)
+    assert db.slot("confirmed_flush_lsn") == start
+    inside = next(one.positions for one in reader.steps if one.rows == 1)
+    reader.commit(inside)
+    wait_until(lambda: db.slot("confirmed_flush_lsn") != start, "the confirmation", 60)
+    assert [row["id"] for row in db.open(inside).read(2).rows] == [2, 3]
+
+
+def test_the_slot_advances_while_the_tables_are_idle(db):
+    reader = db.streaming()
+    db.sql("CREATE TABLE other AS SELECT generate_series(1, 1000)")
+    confirm_everything(db, reader)
+    assert not reader.result.rows
+
+
+def test_heartbeats_are_written(db):
+    db.sql("SELECT pg_create_logical_replication_slot('observer', 'test_decoding')")
+    db.streaming(heartbeat="1s")
+    changes = "SELECT data FROM pg_logical_slot_get_changes('observer', NULL, NULL)"
+    wait_until(lambda: "content:heartbeat" in str(db.sql(changes)), "a heartbeat", 60)
+
+
+def test_status_messages_continue_without_credit(db):
+    reader = db.streaming()
+    db.sql("INSERT INTO t SELECT generate_series(1, 20000)")
+    reader.read(1)
+    wait_for_status_messages(db, 5)
+    assert [row["id"] for row in reader.read(20000).rows] == list(range(1, 20001))
+
+
+def test_a_new_owner_takes_the_slot_from_a_frozen_one(db):
+    old = db.streaming()
+    wait_for_status_messages(db, 2)
+    new = db.stage.open(old.result.positions)
+    db.sql("INSERT INTO t VALUES (1)")
+    assert new.read(1).rows == [{"id": 1, "v": None}]
+
+
+@pytest.mark.parametrize("reason", ["does not exist", "was recreated"])
+def test_a_dropped_slot_stops_the_source_until_a_seek(db, reason):
+    positions = db.streaming().result.positions
+    db.stop()
+    db.sql(f"SELECT pg_drop_replication_slot('{db.name}')", "INSERT INTO t VALUES (1)")
+    if reason == "was recreated":
+        db.sql(f"SELECT pg_create_logical_replication_slot('{db.name}', 'pgoutput')")
+    with pytest.raises(Stopped, match=f"{reason}.*conveyor seek"):
+        db.open(positions).read(1)
+    assert db.open(seek=True).read(1).rows == [{"id": 1, "v": None}]
+
+
+def test_an_invalidated_slot_and_another_cluster_stop_the_source(source_on, db):
+    with postgresql_server(**LOGICAL, max_slot_wal_keep_size="1MB", fsync="off") as server:
+        own = source_on(server.uri)
+        positions = own.streaming().result.positions
+        own.stop()
+        for number in range(3):
+            own.sql(f"INSERT INTO t VALUES ({number})", "SELECT pg_switch_wal()", "CHECKPOINT")
+        with pytest.raises(Stopped, match="was invalidated"):
+            own.open(positions).read(1)
+        assert len(own.open(seek=True).read(3).rows) == 3
+    with pytest.raises(Stopped, match="another PostgreSQL cluster"):
+        db.open(positions).read(1)
+
+
+def test_resumes_on_a_promoted_standby_unless_it_has_read_lost_changes(source_on):
+    if int(version().split(".")[0]) < 17:
+        with postgresql_server(**LOGICAL) as old:
+            assert "needs PostgreSQL 17" in source_on(old.uri).check(failover=True)[0].message
+        return
+    settings = {**LOGICAL, "fsync": "off", "hot_standby_feedback": "on"}
+    with postgresql_server(**settings) as primary:
+        db = source_on(primary.uri)
+        with postgresql_server(standby_of=primary, **settings) as standby:
+            reader = db.streaming(failover=True)
+            url = db.url.replace(f":{primary.port}/", f":{standby.port}/")
+
+            def on_standby(statement):
+                with psycopg.connect(url, autocommit=True) as connection:
+                    return connection.execute(statement).fetchall()
+
+            def is_synchronized():
+                db.sql("CHECKPOINT")
+                confirm_everything(db, reader)
+                with suppress(psycopg.errors.ObjectNotInPrerequisiteState):
+                    on_standby("SELECT pg_sync_replication_slots()")
+                return on_standby("SELECT 1 FROM pg_replication_slots WHERE NOT temporary")
+
+            wait_until(is_synchronized, "the standby's slot", 120)
+            shared = dict(reader.result.positions)
+            db.sql("INSERT INTO t VALUES (1, 'replicated')")
+            wait_until(lambda: on_standby("TABLE t"), "the standby", 60)
+            on_standby("SELECT pg_promote()")
+            db.sql("INSERT INTO t VALUES (2, 'lost')")
+            ahead = reader.read(2).positions
+            primary.stop()
+            db.url = url
+            db.sql("INSERT INTO t VALUES (3, 'new')")
+            resumed = db.open(shared, failover=True).read(2)
+            assert [row["v"] for row in resumed.rows] == ["replicated", "new"]
+            with pytest.raises(Stopped, match="was promoted"):
+                db.open(ahead, failover=True).read(1)
+
+
+def test_a_transaction_of_a_million_rows_passes_in_flat_memory(db):
+    reader, sizes = db.streaming(), []
+    before = psutil.Process().memory_info().rss
+    db.sql("INSERT INTO t SELECT n, repeat('x', 100) FROM generate_series(1, 1000000) n")
+    for part in range(1, 101):
+        result = reader.read(10_000)
+        assert result.rows[-1]["id"] == part * 10_000
+        del result.rows[:], result.records[:], reader.steps[:]
+        sizes.append(psutil.Process().memory_info().rss)
+    assert max(sizes) - before < 100 << 20
