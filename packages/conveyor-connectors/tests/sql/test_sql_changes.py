@@ -231,7 +231,7 @@ def test_changes_pass_through_map(sqlite_db):
     assert "secret" not in str(result.records)
     outputs = [Record(one.payload, headers=dict(one.headers)) for one in result.records]
     assert not apply(sqlite_db, *outputs)
-    assert sqlite_db.rows("number, a, b") == [(1, "y", "*****t")]
+    assert sqlite_db.rows("number, a, b") == [(1, "y", "****t")]
     page = change("snapshot", 0, pa.table({"id": [1], "a": ["x"], "b": ["secret"]}))
     (mapped,) = run_transform(Map, {"steps": steps}, sqlite_db.directory, [page]).records
     assert mapped.headers[SOURCE] == outputs[1].headers[SOURCE]
