@@ -58,7 +58,8 @@ def resumes_from_every_position(trial: Trial) -> None:
             _complete(flow, reader, rows[: step.rows], f"after {step.rows} rows")
             reader.close()
             has_progressed |= bool(reader.result.rows) and rows[0] not in reader.result.rows
-    assert has_progressed, "the source starts from the beginning at every position"
+    is_queue = stage.description.hears_early  # It redelivers all that is unacknowledged.
+    assert has_progressed or is_queue, "the source starts from the beginning at every position"
 
 
 @SCENARIOS.add("system", "unbounded")
@@ -126,8 +127,10 @@ def ignores_a_frozen_owner_that_wakes_up(trial: Trial) -> None:
     old = trial.start().open()
     trial.patiently(lambda: old.read(2))
     step = old.steps[0]
-    new = trial.start().open(step.positions)
-    trial.patiently(lambda: new.read(1))
+    stage = trial.start()
+    new = stage.open(step.positions)
+    if not stage.description.hears_early:  # A queue may have sent everything to the old owner.
+        trial.patiently(lambda: new.read(1))
     with suppress(Waiting, Stopped):  # The source may fence the old owner.
         flow.read(old, flow.expected)
     old.commit(step.positions)
@@ -190,6 +193,8 @@ def names_its_input(trial: Trial) -> None:
         origins.append(stage.description.origin)
         stage.stop()
     assert origins[0] == origins[1], f"the origin changes at a restart: {origins[:2]}"
+    if stage.description.hears_early:  # A queue does not resume from a position.
+        return
     assert origins[0] != origins[2], "mark the fields that identify the input with Mark.ORIGIN"
 
 
@@ -254,12 +259,16 @@ def notices_that_its_state_is_lost(trial: Trial) -> None:
 
 @SCENARIOS.add("system")
 def seeks_to_the_start_or_says_why_not(trial: Trial) -> None:
-    """Committed rows are read again, or the partition stops with a reason."""
+    """Committed rows are read again, or the partition stops with a reason. A queue continues."""
     flow, stage = _offered(trial), trial.start()
     flow.move(stage)
     flow.reader(stage).close()
+    deleted = []
+    if stage.description.hears_early:
+        deleted = list(flow.expected)
+        flow.offer(2)
     try:
-        _complete(flow, stage.open(seek=True), [], "after a seek to the start")
+        _complete(flow, stage.open(seek=True), deleted, "after a seek to the start")
     except Stopped as stopped:
         assert str(stopped), "the source must say why it cannot seek"
 

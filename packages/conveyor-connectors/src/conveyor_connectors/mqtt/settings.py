@@ -1,0 +1,78 @@
+"""The settings that the `mqtt` source and sink share."""
+
+from __future__ import annotations
+
+import re
+from typing import Annotated, Literal, Self
+
+from pydantic import AfterValidator, field_validator, model_validator
+
+from conveyor_connectors.fields import Mark, Secret
+from conveyor_connectors.queues.settings import Address, Format, TlsSettings, parse_url
+
+METADATA_PREFIX = "conveyor-mqtt-"
+_PORTS = {"mqtt": 1883, "mqtts": 8883}
+_STRING_BYTES_MAX = 65535
+_NONCHARACTERS = "".join(chr(plane << 16 | end) for plane in range(17) for end in (0xFFFE, 0xFFFF))
+_FORBIDDEN = re.compile(f"[\0-\x1f\x7f-\x9f\ufdd0-\ufdef{_NONCHARACTERS}]")
+_SHARED = re.compile(r"^\$(share/[^/+#]+|queue)/")
+
+
+def check_string(text: str) -> str:
+    """Return a string that MQTT allows, or raise `ValueError`. A broker disconnects at others."""
+    if _FORBIDDEN.search(text) or len(text.encode()) > _STRING_BYTES_MAX:
+        raise ValueError(
+            f"MQTT allows at most {_STRING_BYTES_MAX} bytes and no control characters in a "
+            f"string: {text[:80]!r}"
+        )
+    return text
+
+
+def unshared(topic_filter: str) -> str:
+    """Return a topic filter without the prefix of a shared subscription."""
+    return _SHARED.sub("", topic_filter)
+
+
+def _check_filter(text: str) -> str:
+    *levels, last = unshared(check_string(text)).split("/")
+    names = [level for level in (*levels, "" if last == "#" else last) if level != "+"]
+    if not unshared(text) or any("+" in name or "#" in name for name in names):
+        raise ValueError("expected a filter like sensors/+/data/#; + is a whole level, # the last")
+    return text
+
+
+String = Annotated[str, AfterValidator(check_string)]
+TopicFilter = Annotated[str, AfterValidator(_check_filter)]
+
+
+class BrokerSettings(TlsSettings):
+    """How to connect to an MQTT broker."""
+
+    url: Annotated[str, Mark.ADDRESS]
+    """The broker, as `mqtt://HOST:PORT`, or with `mqtts` for TLS. The port is optional."""
+    username: String | None = None
+    """The user name."""
+    password: Secret | None = None
+    """The user's password."""
+    format: Format = "json"
+    """`json` dead-letters a payload that is not JSON. `raw` accepts any bytes."""
+    protocol: Annotated[Literal["5", "3.1.1"], Mark.ADVANCED] = "5"
+    """The MQTT version. 3.1.1 has no headers, and cannot tell a sink that a message was denied."""
+
+    @field_validator("url")
+    @classmethod
+    def _check_url(cls, url: str) -> str:
+        if parse_url(url, _PORTS).path:
+            raise ValueError("remove the path from the URL; topics have a key of their own")
+        return url
+
+    @model_validator(mode="after")
+    def _check_login(self) -> Self:
+        if self.username is None and self.password is not None:
+            raise ValueError("password needs username")
+        return self
+
+    @property
+    def address(self) -> Address:
+        """The parts of `url`."""
+        return parse_url(self.url, _PORTS)
