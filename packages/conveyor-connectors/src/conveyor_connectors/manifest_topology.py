@@ -280,7 +280,9 @@ async def _description(service: Service | None) -> info_pb2.ServiceDescription:
         return info_pb2.ServiceDescription(stable_offsets=True, idempotent=True, transactional=True)
     if isinstance(service, Source):
         return info_pb2.ServiceDescription(
-            stable_offsets=service.stable_offsets, needs_order=service.needs_order
+            stable_offsets=service.stable_offsets,
+            needs_order=service.needs_order,
+            needs_partition_order=service.needs_partition_order,
         )
     return await service.describe()
 

@@ -39,6 +39,24 @@ def test_every_edge_on_the_way_must_be_ordered(
     assert bool(world.readers()) is not bool(unordered)
 
 
+def test_key_order_is_not_enough_for_a_source_that_needs_partition_order(world) -> None:
+    world.sidecar("a", "transform:mid", "sink:out", "sink:log")
+    world.sidecar("b", "source:src", needs_order=True, needs_partition_order=True)
+    world.pipeline(**branches(mid="partition", out="key", log="partition"))
+    world.settle()
+    assert world.phase()[1].endswith("Set `order: partition` under `edges` for mid->out")
+    assert not world.readers()
+
+
+def test_an_edit_that_drops_the_order_stops_a_running_pipeline(world) -> None:
+    world.sidecar("a", "transform:mid", "sink:out", "sink:log")
+    world.sidecar("b", "source:src", needs_order=True)
+    for last, is_read in (("key", True), ("none", False)):
+        world.pipeline(**branches(mid="key", out=last, log="key"))
+        world.settle()
+        assert bool(world.readers()) is is_read
+
+
 def test_a_running_pipeline_stops_when_its_source_loses_stable_offsets(world) -> None:
     world.sidecar("a", "source:src", stable_offsets=True)
     world.sidecar("b", "sink:out", needs_stable_offsets=True)

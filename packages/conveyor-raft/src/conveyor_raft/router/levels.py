@@ -27,6 +27,7 @@ CONNECTOR_TRAITS = (
     "hears_early",
     "hears_of_end",
     "needs_order",
+    "needs_partition_order",
     "needs_stable_offsets",
     "config_digest",
     "problem",

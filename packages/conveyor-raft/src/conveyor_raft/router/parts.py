@@ -117,6 +117,7 @@ class ServiceOffer(Part):
     hears_early: bool = False
     hears_of_end: bool = False
     needs_order: bool = False
+    needs_partition_order: bool = False
     needs_stable_offsets: bool = False
     config_digest: Text = ""
     problem: Reason = ""

@@ -112,6 +112,7 @@ class ServiceRecord:
     hears_of_end: bool = False
     """For sinks, whether they are notified of the end of input. A transform sets `bounded`."""
     needs_order: bool = False
+    needs_partition_order: bool = False
     needs_stable_offsets: bool = False
     config_digest: str = ""
     """For connectors, the digest of the configuration that the service was built from."""

@@ -69,6 +69,7 @@ def record_of(
         hears_early=offer.hears_early,
         hears_of_end=offer.hears_of_end,
         needs_order=offer.needs_order,
+        needs_partition_order=offer.needs_partition_order,
         needs_stable_offsets=offer.needs_stable_offsets,
         config_digest=offer.config_digest,
         problem=offer.problem,

@@ -18,6 +18,7 @@ _SHARED_TRAITS = (
     "prepared_timeout_ms",
     "accepts_tables",
     "needs_order",
+    "needs_partition_order",
     "needs_stable_offsets",
 )
 """The delivery guarantee and the record IDs depend on these."""

@@ -14,6 +14,7 @@ from conveyor_registry.model import Graph, Order, Pipeline, ServiceKind, Stage
 
 _has_stable_offsets = attrgetter("service.stable_offsets")
 _needs_order = attrgetter("service.needs_order")
+_needs_partition_order = attrgetter("service.needs_partition_order")
 _needs_stable_offsets = attrgetter("service.needs_stable_offsets")
 
 
@@ -22,32 +23,35 @@ class Candidate(Protocol):
 
     @property
     def service(self) -> object:
-        """Its description, with `needs_order`, `needs_stable_offsets` and `stable_offsets`."""
+        """Its description, with `stable_offsets` and the `needs_*` attributes."""
 
 
 def unmet_needs(pipeline: Pipeline, candidates: Mapping[str, Sequence[Candidate]]) -> Iterator[str]:
     """Yield a reason, with its remedy, for each requirement that the pipeline does not meet."""
     for stage in pipeline.stages:
         if any(map(_needs_order, candidates[stage.id])):
-            yield from _unordered(pipeline, stage)
+            by_partition = any(map(_needs_partition_order, candidates[stage.id]))
+            yield from _unordered(pipeline, stage, by_partition=by_partition)
         if any(map(_needs_stable_offsets, candidates[stage.id])):
             yield from _unstable(pipeline, stage, candidates)
 
 
-def _unordered(pipeline: Pipeline, stage: Stage) -> Iterator[str]:
+def _unordered(pipeline: Pipeline, stage: Stage, *, by_partition: bool) -> Iterator[str]:
     """Check the edges downstream of a source, or upstream of any other stage."""
     graph = Graph.of(pipeline)
     reach = graph.descendants if stage.kind is ServiceKind.SOURCE else graph.ancestors
     way = {stage.id, *reach([stage.id])}
+    enough = (Order.PARTITION,) if by_partition else (Order.KEY, Order.PARTITION)
     unordered = [
         edge.id
         for edge in pipeline.edges
-        if edge.order is Order.NONE and edge.from_stage in way and edge.to_stage in way
+        if edge.order not in enough and edge.from_stage in way and edge.to_stage in way
     ]
     if unordered:
+        settings = " or ".join(f"`order: {order.value}`" for order in enough)
         yield (
-            f"stage {stage.id!r} waits: it needs the records of each key in order. Set `order: key`"
-            f" or `order: partition` under `edges` for {', '.join(unordered)}"
+            f"stage {stage.id!r} waits: it needs the records of each {enough[0].value} in order."
+            f" Set {settings} under `edges` for {', '.join(unordered)}"
         )
 
 

@@ -72,6 +72,7 @@ class Service:
 
     Attributes:
         needs_order: Set it to make the stage wait unless its edges preserve the order of each key.
+        needs_partition_order: Set it with `needs_order` if the edges need `order: partition`.
         needs_stable_offsets: Set it to make the stage wait unless every upstream source has stable
             offsets.
         config: Converts a stage's `config`, if the handler has a `config` parameter.
@@ -79,6 +80,7 @@ class Service:
 
     kind: info_pb2.Kind.ValueType
     needs_order = False
+    needs_partition_order = False
     needs_stable_offsets = False
 
     def __init__(self, function: Callable[..., typing.Any], options: Options) -> None:
@@ -163,6 +165,7 @@ class Service:
             version=self.version,
             labels=self.labels,
             needs_order=self.needs_order,
+            needs_partition_order=self.needs_partition_order,
             needs_stable_offsets=self.needs_stable_offsets,
         )
         if self.timeout is not None:

@@ -274,6 +274,7 @@ def description(service: DescribedService) -> info_pb2.ServiceDescription:
         origin=service.origin,
         hears_early=service.hears_early,
         needs_order=service.needs_order,
+        needs_partition_order=service.needs_partition_order,
         needs_stable_offsets=service.needs_stable_offsets,
         database_problem=service.database_problem,
         config_digest=service.config_digest,

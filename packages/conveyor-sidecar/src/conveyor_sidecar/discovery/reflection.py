@@ -83,6 +83,7 @@ class DescribedService:
     origin: str = ""
     hears_early: bool = False
     needs_order: bool = False
+    needs_partition_order: bool = False
     needs_stable_offsets: bool = False
     database_problem: str = ""
     config_digest: str = ""
@@ -266,6 +267,7 @@ def _service(endpoint: str, item: info_pb2.ServiceDescription) -> DescribedServi
         origin=item.origin if kind == "source" else "",
         hears_early=item.hears_early and kind == "source",
         needs_order=item.needs_order,
+        needs_partition_order=item.needs_partition_order,
         needs_stable_offsets=item.needs_stable_offsets,
         database_problem=item.database_problem[:_PROBLEM_CHARACTERS_MAX],
         config_digest=item.config_digest,
