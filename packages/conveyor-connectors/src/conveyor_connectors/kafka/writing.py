@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
 
 import msgspec
 import pyarrow as pa
 
 from conveyor_connectors.batch_sinks import json_records
 from conveyor_connectors.column_types import HEADER
+from conveyor_connectors.kafka.debezium import Envelopes
 from conveyor_connectors.kafka.encoding import Encode, Encoder, json_value
 from conveyor_sdk import Busy, Partial, Reject
 from conveyor_sdk.destinations.deduplication.written_runs import Changes, Run
@@ -29,25 +30,41 @@ OVERHEAD_BYTES = 128
 _fields = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
+class Limits(NamedTuple):
+    """A topic's size limit for a message, and whether it is compacted and so needs keys."""
+
+    bytes_max: int
+    needs_keys: bool
+
+
 class TopicDestination(KafkaDestination):
-    """One topic. If it is missing, that is an outage and not a fault of the records.
+    """A stage's topics. If one is missing, that is an outage and not a fault of the records."""
 
-    Attributes:
-        topic: The topic's name.
-        bytes_max: The size limit of a message, as of the current transaction.
-        needs_keys: Whether the topic is compacted.
-    """
-
-    def __init__(self, client: Client, topic: str, dedup_topic: str, timestamps: Mode) -> None:
+    def __init__(
+        self, client: Client, topics: Sequence[str], dedup_topic: str, timestamps: Mode
+    ) -> None:
         super().__init__(client, dedup_topic=dedup_topic, timestamps=timestamps)
-        self.topic, self.bytes_max, self.needs_keys = topic, self._bytes_max, False
-        self._refresh_at = 0.0
+        self._fixed_topics = topics
+        self._limits: dict[str, Limits] = {}
+        self._refresh_at, self._stage = 0.0, ""
+
+    def limits(self, topic: str) -> Limits:
+        """Return a topic's limits, or raise `Busy`. Call it within a transaction."""
+        if topic not in self._limits:
+            before = int(str(self.client.config.get("message.max.bytes", self._bytes_max)))
+            with self._faults(self._stage):
+                self._look_up(topic)
+            if self._limits[topic].bytes_max < before:
+                self._writers.clear()
+                raise Busy(f"reconnecting with the message size limit of topic {topic}", after=0)
+        return self._limits[topic]
 
     def written(self, stage: str) -> Sequence[Run]:
         """See `KafkaDestination`. Every transaction begins with this."""
+        self._stage = stage
         if time.monotonic() >= self._refresh_at:
             with self._faults(stage):
-                self._refresh()
+                self._refresh(self._fixed_topics)
         return super().written(stage)
 
     def add(self, messages: Sequence[Mapping[str, Any]], stage: str, changes: Changes) -> None:
@@ -59,20 +76,25 @@ class TopicDestination(KafkaDestination):
             raise
         except ValueError:
             with self._faults(stage):
-                self._refresh()
+                self._refresh({message["topic"] for message in messages})
             raise
 
-    def _refresh(self) -> None:
+    def _refresh(self, topics: Iterable[str]) -> None:
         self._refresh_at = 0
-        if not self.client.partitions(self.topic):
-            raise Busy(f"Kafka has no topic {self.topic}; create it", after=1)
-        settings = self.client.settings(self.topic)
-        limit = int(settings.get("max.message.bytes", self._bytes_max))
-        self.bytes_max = min(self._bytes_max, limit)
-        # The limit also applies to batches, and librdkafka does not split one that Kafka rejects.
-        self.client.config = {**self.client.config, "message.max.bytes": max(self.bytes_max, 1000)}
-        self.needs_keys = "compact" in settings.get("cleanup.policy", "")
+        self._limits.clear()
+        for topic in topics:
+            self._look_up(topic)
         self._refresh_at = time.monotonic() + REFRESH_S
+
+    def _look_up(self, topic: str) -> None:
+        if not self.client.partitions(topic):
+            raise Busy(f"Kafka has no topic {topic}; create it", after=1)
+        settings = self.client.settings(topic)
+        limit = min(self._bytes_max, int(settings.get("max.message.bytes", self._bytes_max)))
+        self._limits[topic] = Limits(limit, "compact" in settings.get("cleanup.policy", ""))
+        # The limit also applies to batches, and librdkafka does not split one that Kafka rejects.
+        lowest = min(one.bytes_max for one in self._limits.values())
+        self.client.config = {**self.client.config, "message.max.bytes": max(lowest, 1000)}
 
 
 class TopicWriter:
@@ -81,22 +103,26 @@ class TopicWriter:
     Kafka fails a whole transaction for one invalid message, so the writer rejects those first.
 
     Args:
-        destination: The topic.
+        destination: The topics.
+        topic: The topic, unless `envelopes` chooses it.
         key: The field that holds the key, or None to use the record's key.
         encoder: For a format with a schema.
+        envelopes: For Debezium's envelope.
         is_raw: Whether payloads need not be JSON.
     """
 
     def __init__(
         self,
         destination: TopicDestination,
+        topic: str,
         key: str | None,
         encoder: Encoder | None,
+        envelopes: Envelopes | None,
         *,
         is_raw: bool,
     ) -> None:
-        self._destination, self._topic = destination, destination.topic
-        self._key, self._encoder = key, encoder
+        self._destination, self._topic = destination, topic
+        self._key, self._encoder, self._envelopes = key, encoder, envelopes
         self._plain: Encode = bytes if is_raw else json_value
 
     def write(self, batch: Batch, db: Messages) -> None:
@@ -120,35 +146,50 @@ class TopicWriter:
         messages = []
         for index, place in enumerate(batch.places.tolist()):
             try:
-                message = self._message(payloads[index], keys[index], headers[place], encode)
+                built = self._messages(
+                    payloads[index], keys[index], headers[place], times[index], encode
+                )
             except ValueError as error:
                 faults.setdefault(index, str(error))
                 continue
-            if times[index] is not None:
+            for message in built if times[index] is not None else ():
                 message["timestamp"] = times[index] // 1000
-            messages.append(message)
+            messages += built
         if faults:
             raise Partial({index: Reject(reason) for index, reason in faults.items()})
         db.written += messages
 
-    def _message(
-        self, payload: bytes, key: bytes, headers: dict[str, str], encode: Encode
-    ) -> dict[str, Any]:
-        """Return the producer's arguments."""
+    def _messages(
+        self,
+        payload: bytes,
+        key: bytes,
+        headers: dict[str, str],
+        time_us: int | None,
+        encode: Encode,
+    ) -> list[dict[str, Any]]:
+        if self._envelopes is not None:
+            own = {name: text for name, text in headers.items() if not name.startswith("conveyor-")}
+            wrapped = self._envelopes.messages(payload, headers, time_us)
+            return [self._message(*one, own) for one in wrapped]
         value = None
         if payload or headers.get(TOMBSTONE) != "true":
             value = encode(payload)
             key = key if self._key is None else _key_in(payload, self._key)
-        if self._destination.needs_keys and not key:
-            raise ValueError(
-                f"the record has no key, which the compacted topic {self._topic} needs"
-            )
-        message: dict[str, Any] = {"topic": self._topic, "key": key or None, "value": value}
+        return [self._message(self._topic, key, value, headers)]
+
+    def _message(
+        self, topic: str, key: bytes, value: bytes | None, headers: dict[str, str]
+    ) -> dict[str, Any]:
+        """Return the producer's arguments."""
+        limit, needs_keys = self._destination.limits(topic)
+        if needs_keys and not key:
+            raise ValueError(f"the record has no key, which the compacted topic {topic} needs")
+        message: dict[str, Any] = {"topic": topic, "key": key or None, "value": value}
         size = len(value or b"") + len(key) + OVERHEAD_BYTES
         if headers:
             message["headers"] = {name: text for name, text in headers.items() if name != TOMBSTONE}
             size += sum(len(f"{name}{text}".encode()) + 10 for name, text in headers.items())
-        if size > (limit := self._destination.bytes_max):
+        if size > limit:
             raise ValueError(
                 f"the message needs {size} bytes, but the limit is {limit}; raise the "
                 "topic's max.message.bytes and the option message.max.bytes"

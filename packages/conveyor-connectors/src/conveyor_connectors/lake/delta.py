@@ -7,9 +7,11 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from conveyor_connectors.batch_sinks import json_records
+from conveyor_connectors.change_records import OPERATION
 from conveyor_connectors.files.s3 import S3Settings, is_s3
 from conveyor_connectors.lake.rows import typed_row
 from conveyor_connectors.policy import Policy
+from conveyor_sdk import Busy
 from conveyor_sdk.destinations import DeltaDestination, Rows
 from conveyor_sdk.destinations.database import Transaction
 from conveyor_sdk.handlers.tabular.batches import Batch
@@ -33,12 +35,16 @@ class CheckedDelta(DeltaDestination):
     @contextmanager
     def transaction(self) -> Iterator[Transaction]:
         """See `Database`."""
+        self.check_policy()
+        with super().transaction() as transaction:
+            yield transaction
+
+    def check_policy(self) -> None:
+        """Raise `Forbidden` unless the table may be written."""
         if is_s3(self._config.path):
             self._config.s3.check(self._policy, self._config.path, write=True)
         else:
             self._policy.writable(f"{self._config.path}/_delta_log")
-        with super().transaction() as transaction:
-            yield transaction
 
 
 def _options(s3: S3Settings) -> dict[str, str]:
@@ -60,7 +66,10 @@ def write_batch(batch: Batch, rows: Rows, key: Sequence[str]) -> None:
 
     Raises:
         ValueError: A row does not fit the table, or lacks its key.
+        Busy: The batch has a change record, whose deletes would be written as rows.
     """
+    if any(OPERATION in batch.records[place].headers for place in batch.inputs):
+        raise Busy("the stage receives change records; set `mode: changes`", after=5)
     if (records := json_records(batch)) is None:
         table = batch.received
         for column in key:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Literal, Self
 
 from pydantic import Field, model_validator
 
-from conveyor_connectors.connector import Connector, ConnectorType, Finding
+from conveyor_connectors.connector import Connector, ConnectorType, Finding, Settings
 from conveyor_connectors.fields import Count, Flag, Mark
 from conveyor_connectors.kafka.settings import (
     NEED_REGISTRY,
@@ -32,6 +32,19 @@ _OPTIONS = options_among(
 )
 
 
+class DebeziumSettings(Settings):
+    """The equivalents of Debezium's options, with the same defaults."""
+
+    schemas: Flag = True
+    """Whether keys and values have the form `{"schema": ..., "payload": ...}`."""
+    decimals: Literal["precise", "string", "double"] = "precise"
+    """The form of decimals. `precise` is the unscaled integer in base64, and `double` may round."""
+    tombstones: Flag = True
+    """Whether a tombstone follows each delete."""
+    topic_per_table: Flag = True
+    """Whether to write to `TOPIC.SCHEMA.TABLE` instead of `topic` itself."""
+
+
 class KafkaSink(ClusterSettings, Connector):
     """Writes records to a Kafka topic in transactions, as JSON, Avro, Protobuf or raw bytes.
 
@@ -54,7 +67,11 @@ class KafkaSink(ClusterSettings, Connector):
     example = "brokers: kafka:9092\ntopic: orders\nkey: customer"
 
     topic: Topic
-    """The topic to write to."""
+    """The topic to write to. With `envelope: debezium`, the prefix of the tables' topics."""
+    envelope: Literal["none", "debezium"] = "none"
+    """`debezium` writes change records with the topics, keys and JSON values that Debezium uses."""
+    debezium: DebeziumSettings = DebeziumSettings()
+    """The options of `envelope: debezium`."""
     format: Format = "json"
     """The format of the values. With `registry`, `json` messages start with the ID of a JSON
     Schema, but are not validated against it. `raw` writes any payload unchanged.
@@ -101,20 +118,34 @@ class KafkaSink(ClusterSettings, Connector):
             raise ValueError("dedupTopic must differ from topic")
         return self
 
+    @model_validator(mode="after")
+    def _check_envelope(self) -> Self:
+        if self.envelope == "none" and "debezium" in self.model_fields_set:
+            raise ValueError("debezium needs envelope: debezium")
+        if self.envelope == "debezium" and (self.format != "json" or self.registry or self.key):
+            raise ValueError(
+                "envelope: debezium writes its own JSON and keys; remove format, registry and key"
+            )
+        return self
+
     def build(self, stage: Stage) -> Sink:
         """Return the sink."""
         from conveyor_connectors.batch_sinks import batch_sink  # noqa: PLC0415
+        from conveyor_connectors.kafka.debezium import Envelopes  # noqa: PLC0415
         from conveyor_connectors.kafka.writing import TopicDestination, TopicWriter  # noqa: PLC0415
 
         client = self.client(stage, self.options)
-        destination = TopicDestination(client, self.topic, self.dedup_topic, self.timestamps)
+        destination = TopicDestination(client, self._topics(), self.dedup_topic, self.timestamps)
         stage.resources.callback(client.close)
         encoder = self._encoder(stage, register=self.registers)
-        writer = TopicWriter(destination, self.key, encoder, is_raw=self.format == "raw")
+        envelopes = Envelopes(self.topic, self.debezium) if self.envelope == "debezium" else None
         target, is_raw = f"topic {self.topic}", self.format == "raw"
-        return batch_sink(
+        writer = TopicWriter(destination, self.topic, self.key, encoder, envelopes, is_raw=is_raw)
+        service = batch_sink(
             stage, destination, writer.write, target, timeout=CALL_S, is_binary=is_raw
         )
+        service.needs_order = envelopes is not None
+        return service
 
     def check(self, stage: Stage) -> Sequence[Finding]:
         """Check the login, the topics and the schema. Testing a transactional ID would fence it."""
@@ -126,7 +157,7 @@ class KafkaSink(ClusterSettings, Connector):
             client,
             self.topic,
             lambda: [
-                checks.topic_finding(client, self.topic, "Write"),
+                *(checks.topic_finding(client, topic, "Write") for topic in self._topics()),
                 checks.dedup_finding(client, self.dedup_topic),
             ],
         )
@@ -136,6 +167,10 @@ class KafkaSink(ClusterSettings, Connector):
         elif (encoder := self._encoder(stage, register=False)) is not None:
             findings.append(checks.schema_finding(encoder))
         return findings
+
+    def _topics(self) -> list[str]:
+        """Return the topics that are known before any record arrives."""
+        return [] if self.envelope == "debezium" and self.debezium.topic_per_table else [self.topic]
 
     def _subject(self) -> str:
         return self.subject or f"{self.topic}-value"

@@ -118,17 +118,7 @@ class OpenTable:
             Busy: Another process has created or replaced the table, or written for this stage.
             CommitFailedError: The same, as detected by deltalake.
         """
-        if self.snapshot is None:
-            self._create(struct_of(rows.schema), partition_by)
-            self._expect_version(transaction.app_id, 0)
-        else:
-            self._expect_same_table()
-            stored = self.columns()
-            new = stored != rows.schema and additions(struct_of(stored), struct_of(rows.schema))
-            if new and new.fields:
-                before = self.transaction_version(transaction.app_id)
-                self._add_columns(new)
-                self._expect_version(transaction.app_id, before)
+        self.extend(rows.schema, transaction.app_id, partition_by)
         assert self.snapshot is not None
         properties = CommitProperties(app_transactions=[transaction])
         if merge_on and rows.num_rows:
@@ -138,6 +128,20 @@ class OpenTable:
                 self.snapshot, rows, mode="append", commit_properties=properties
             )
         self._expect_same_table()
+
+    def extend(self, schema: pa.Schema, application: str, partition_by: Sequence[str]) -> None:
+        """Create the table, or add the columns that it lacks. It raises like `append`."""
+        if self.snapshot is None:
+            self._create(struct_of(schema), partition_by)
+            self._expect_version(application, 0)
+        else:
+            self._expect_same_table()
+            stored = self.columns()
+            new = stored != schema and additions(struct_of(stored), struct_of(schema))
+            if new and new.fields:
+                before = self.transaction_version(application)
+                self._add_columns(new)
+                self._expect_version(application, before)
 
     def _open(self) -> None:
         self.snapshot, self._anchor = None, ("", None)
