@@ -45,7 +45,8 @@ def pgbench(uri: str, *options: str) -> list[str]:
 @asynccontextmanager
 async def replica_site(directory: Path, routers: int = 1) -> AsyncIterator[Deployment]:
     """Run routers and the processes `sidecar` and `host`."""
-    (directory / "policy.yaml").write_text('{connectors: ["*"], connect: ["127.0.0.1:*"]}')
+    policy = f'{{connectors: ["*"], connect: ["127.0.0.1:*"], write: ["{directory}"]}}'
+    (directory / "policy.yaml").write_text(policy)
     with tempfile.TemporaryDirectory() as sockets:
         async with deployed(directory, routers) as site:
             shared = {"CONVEYOR_DISCOVERY__SOCKETS": sockets}
