@@ -47,7 +47,7 @@ async def measure(
         cluster.start()
         async with LeaderChannel(cluster.router_addresses) as channel:
             admin = RouterAdminClient(channel)
-            await _until_ready(cluster, admin, sockets)
+            await until_ready(cluster, admin, sockets)
             usage = Usage({name: process.pid for name, process in cluster.processes.items()})
             began = time.monotonic()
             await apply_manifest(admin, pipeline)
@@ -80,7 +80,9 @@ def _define(cluster: LocalCluster, sockets: Path, settings: Mapping[str, str]) -
     cluster.add_sidecar("sidecar", port, [port], shared)
 
 
-async def _until_ready(cluster: LocalCluster, admin: RouterAdminClient, sockets: Path) -> None:
+async def until_ready(cluster: LocalCluster, admin: RouterAdminClient, sockets: Path) -> None:
+    """Wait until the sidecar offers the connectors of its host."""
+
     async def is_ready() -> bool:
         with contextlib.suppress(ControlError):
             sidecars = (await admin.list("Sidecar")).resources

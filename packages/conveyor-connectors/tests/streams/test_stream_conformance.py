@@ -44,6 +44,27 @@ class TestNatsSource(NatsSourceCase, SourceConformance):
         self.nats.api(f"STREAM.PURGE.{place.name}")
 
 
+class TestNatsWorkQueue(NatsSourceCase, SourceConformance):
+    promises = ("addresses", "secrets")
+
+    def create(self, place):
+        config = self.login(place, retention="workqueue") | {"stream": place.name, "consumer": "c"}
+        settings = {
+            "durable_name": "c",
+            "ack_policy": "explicit",
+            "ack_wait": 5 * 10**9,
+            "max_ack_pending": 5000,
+        }
+        self.nats.api(
+            f"CONSUMER.DURABLE.CREATE.{place.name}.c", stream_name=place.name, config=settings
+        )
+        return config
+
+    def acknowledged(self, place):
+        state = self.nats.state(place.name)
+        return state["last_seq"] - state["messages"]
+
+
 class TestNatsSink(NatsCase, SinkConformance):
     connector, promises = NatsSink, ("addresses", "secrets")
 

@@ -60,7 +60,7 @@ class PositionParam(click.ParamType[str]):
     metavar="start|OFFSET|TIME|POSITION",
     help=(
         "`start`, the next offset to read (for a source with stable offsets), a time with its UTC "
-        "offset (for Kafka), or a position as `conveyor get positions` shows it."
+        "offset (for Kafka, NATS and Redis), or a position as `conveyor get positions` shows it."
     ),
 )
 @click.option(

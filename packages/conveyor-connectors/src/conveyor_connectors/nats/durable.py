@@ -11,7 +11,7 @@ from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING, Any
 
 from conveyor_connectors.nats.messages import Delivery, items_of
-from conveyor_connectors.nats.pulling import SECOND_NS, pull, selection, stream_state
+from conveyor_connectors.nats.pulling import PULL_S, SECOND_NS, pull, selection, stream_state
 from conveyor_connectors.nats.session import NotFound, Session
 from conveyor_connectors.policy import Policy
 from conveyor_connectors.queues.streams import starting_point
@@ -75,7 +75,8 @@ class _Lease:
 
     async def release(self) -> None:
         async with aclosing(self.session):
-            await self.session.unsubscribe()  # An open pull would take the messages again.
+            if self.replies or self.session.deliveries:
+                await asyncio.sleep(1.2 * PULL_S)  # An open pull would take the messages again.
             await self._respond_to_all(b"-NAK")
 
     async def _respond_to_all(self, response: bytes) -> None:

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from conveyor_connectors.sources.nats import NatsSource
 
 SECOND_NS = 1_000_000_000
+PULL_S = 1
 COUNT_MAX, BYTES_MAX = 2000, 8 << 20
 _COMPLETE = ("404", "408", "409 Batch Completed")
 _FULL = "409 Message Size Exceeds MaxBytes"
@@ -61,7 +62,11 @@ async def pull(session: Session, consumer: Any) -> AsyncGenerator[list[Message],
         consumer: JetStream's description of the consumer.
     """
     name, limits = f"{consumer['stream_name']}.{consumer['name']}", consumer["config"]
-    wanted = {"batch": COUNT_MAX, "bytes": BYTES_MAX + session.max_payload, "expires": SECOND_NS}
+    wanted = {
+        "batch": COUNT_MAX,
+        "bytes": BYTES_MAX + session.max_payload,
+        "expires": PULL_S * SECOND_NS,
+    }
     batch, size, expires = (min(n, limits.get(f"max_{key}") or n) for key, n in wanted.items())
     request = json.dumps({"batch": batch, "max_bytes": size, "expires": expires}).encode()
     while True:

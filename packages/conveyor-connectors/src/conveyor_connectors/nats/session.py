@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import importlib
 import itertools
 import json
 import re
@@ -11,7 +12,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple
 
-import nkeys
 from nats import errors
 from nats.aio.client import Client
 
@@ -107,11 +107,6 @@ class Session:
                 async with asyncio.timeout(CLOSE_S):
                     await self._client.close()
 
-    async def unsubscribe(self) -> None:
-        """Stop receiving."""
-        with suppress(errors.Error, OSError):
-            await self._subscription.unsubscribe()
-
     async def publish(
         self,
         subject: str,
@@ -184,7 +179,7 @@ class Session:
                 closed_cb=self._fail,
                 **options,
             )
-            self._subscription = await self._client.subscribe(f"{self._inbox}.*")
+            await self._client.subscribe(f"{self._inbox}.*")
         except BaseException as error:
             await self.aclose()
             if isinstance(error, errors.Error | OSError):
@@ -225,7 +220,12 @@ def _login(settings: NatsSettings) -> dict[str, Any]:
         return {"token": settings.token.get_secret_value()}
     if settings.credentials is None:
         return {}
-    # The library can loop forever on a truncated file, so it gets only the parsed parts.
+    try:
+        nkeys = importlib.import_module("nkeys")  # It has no wheel, so the extra omits it.
+    except ImportError:
+        raise Busy(
+            "credentials needs nkeys; run `pip install nkeys` on the host", after=5
+        ) from None
     text = settings.credentials.get_secret_value()
     if (seed := re.search(r"^\s*(SU[A-D][A-Z2-7]{55})\s*$", text, re.MULTILINE)) is None:
         raise Busy("credentials has no NKey seed of a user; use ${file:user.creds}", after=5)

@@ -11,7 +11,7 @@ from conveyor_connectors.fields import Mark, Secret
 from conveyor_connectors.queues.settings import Address, Format, TlsSettings, parse_url
 from conveyor_connectors.queues.templates import Template
 
-REQUIRES = ("nats", "nkeys")
+REQUIRES = ("nats",)
 _TOKEN = r"[^\s.*>]+"  # noqa: S105 - a part of a subject
 
 
@@ -69,7 +69,9 @@ class NatsSettings(TlsSettings):
     token: Secret | None = None
     """An authentication token."""
     credentials: Secret | None = None
-    """The contents of a `.creds` file, such as `${file:user.creds}`, or an NKey seed."""
+    """The contents of a `.creds` file, such as `${file:user.creds}`, or an NKey seed. It needs
+    the package `nkeys`.
+    """
     format: Format = "json"
     """The format of the messages. `raw` accepts any bytes."""
 
