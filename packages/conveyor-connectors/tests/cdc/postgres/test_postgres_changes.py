@@ -198,11 +198,13 @@ def test_truncate_waits_for_a_decision(db):
     ("statement", "reason"),
     [
         ("DROP TABLE t; CREATE TABLE t (id int PRIMARY KEY)", "has replaced another table"),
-        ("ALTER PUBLICATION conveyor_default_test DROP TABLE t", "no longer published"),
+        ("ALTER PUBLICATION p DROP TABLE t", "not published"),
+        ("DROP PUBLICATION p", "not published"),
+        ("ALTER PUBLICATION p DROP TABLE t; ALTER PUBLICATION p ADD TABLE t", "not published"),
     ],
 )
 def test_a_table_that_leaves_the_stream_stops_the_source(db, statement, reason):
-    reader = db.streaming()
+    reader = db.streaming(publication="p")
     db.sql(statement)
     with pytest.raises(Stopped, match=reason):
         reader.read(1)

@@ -1,11 +1,12 @@
-from contextlib import suppress
+import mmap
+import signal
+from pathlib import Path
 
-import psutil
 import psycopg
 import pytest
 from harness.servers.postgresql import LOGICAL, postgresql_server, version
 
-from conveyor_connectors.testing import Stopped
+from conveyor_connectors.testing import Stopped, Waiting
 from conveyor_connectors.testing.background import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.servers]
@@ -15,6 +16,10 @@ def wait_for_status_messages(db, count):
     seen = set()
     time = "(SELECT reply_time FROM pg_stat_replication WHERE pid = active_pid)"
     wait_until(lambda: seen.add(db.slot(time)) or len(seen) > count, "status messages", 60)
+
+
+def resident_bytes():
+    return int(Path("/proc/self/statm").read_text().split()[1]) * mmap.PAGESIZE
 
 
 def confirm_everything(db, reader):
@@ -65,6 +70,27 @@ def test_status_messages_continue_without_credit(db):
     assert [row["id"] for row in reader.read(20000).rows] == list(range(1, 20001))
 
 
+def test_backpressure_does_not_block_the_servers_shutdown(source_on):
+    with postgresql_server(**LOGICAL, fsync="off") as server:
+        db = source_on(server.uri)
+        reader = db.streaming()
+        db.sql("INSERT INTO t SELECT n, repeat('x', 1000) FROM generate_series(1, 30000) n")
+        reader.read(1)
+        server.stop(signal.SIGINT)
+        assert "database system is shut down" in server.log.read_text()
+        with pytest.raises(Waiting):
+            reader.read(30000)
+
+
+def test_a_slot_that_is_older_than_the_publication_works(db):
+    db.sql(f"SELECT pg_create_logical_replication_slot('{db.name}', 'pgoutput')")
+    db.sql("INSERT INTO t VALUES (1)")
+    reader = db.open()
+    reader.read(1)
+    db.sql("INSERT INTO t VALUES (2)")
+    assert [row["id"] for row in reader.read(2).rows] == [1, 2]
+
+
 def test_a_new_owner_takes_the_slot_from_a_frozen_one(db):
     old = db.streaming()
     wait_for_status_messages(db, 2)
@@ -107,7 +133,9 @@ def test_resumes_on_a_promoted_standby_unless_it_has_read_lost_changes(source_on
     settings = {**LOGICAL, "fsync": "off", "hot_standby_feedback": "on"}
     with postgresql_server(**settings) as primary:
         db = source_on(primary.uri)
-        with postgresql_server(standby_of=primary, **settings) as standby:
+        with postgresql_server(
+            standby_of=primary, sync_replication_slots="on", **settings
+        ) as standby:
             reader = db.streaming(failover=True)
             url = db.url.replace(f":{primary.port}/", f":{standby.port}/")
 
@@ -118,11 +146,9 @@ def test_resumes_on_a_promoted_standby_unless_it_has_read_lost_changes(source_on
             def is_synchronized():
                 db.sql("CHECKPOINT")
                 confirm_everything(db, reader)
-                with suppress(psycopg.errors.ObjectNotInPrerequisiteState):
-                    on_standby("SELECT pg_sync_replication_slots()")
                 return on_standby("SELECT 1 FROM pg_replication_slots WHERE NOT temporary")
 
-            wait_until(is_synchronized, "the standby's slot", 120)
+            wait_until(is_synchronized, "the standby's slot", 60)
             shared = dict(reader.result.positions)
             db.sql("INSERT INTO t VALUES (1, 'replicated')")
             wait_until(lambda: on_standby("TABLE t"), "the standby", 60)
@@ -140,11 +166,11 @@ def test_resumes_on_a_promoted_standby_unless_it_has_read_lost_changes(source_on
 
 def test_a_transaction_of_a_million_rows_passes_in_flat_memory(db):
     reader, sizes = db.streaming(), []
-    before = psutil.Process().memory_info().rss
+    before = resident_bytes()
     db.sql("INSERT INTO t SELECT n, repeat('x', 100) FROM generate_series(1, 1000000) n")
     for part in range(1, 101):
         result = reader.read(10_000)
         assert result.rows[-1]["id"] == part * 10_000
         del result.rows[:], result.records[:], reader.steps[:]
-        sizes.append(psutil.Process().memory_info().rss)
+        sizes.append(resident_bytes())
     assert max(sizes) - before < 100 << 20

@@ -26,7 +26,9 @@ _PUBLICATION = """
 SELECT pubinsert AND pubupdate AND pubdelete AND pubtruncate AS has_all_operations,
        pubviaroot AS is_via_root, pg_has_role(pubowner, 'USAGE') AS is_owned,
        coalesce(to_jsonb(p) ->> 'pubgencols' = 's', false) AS has_generated,
-       array(SELECT relid::int8 FROM pg_get_publication_tables(pubname::text)) AS tables,
+       (SELECT coalesce(json_object_agg(relid, coalesce(r.oid, p.oid)::int8), '{}')
+        FROM pg_get_publication_tables(pubname::text)
+        LEFT JOIN pg_publication_rel r ON prpubid = p.oid AND prrelid = relid) AS tables,
        array(SELECT prrelid::int8 FROM pg_publication_rel r WHERE prpubid = p.oid
              AND jsonb_strip_nulls(to_jsonb(r)) ?| '{prqual,prattrs}') AS filtered
 FROM pg_publication p WHERE pubname = %s
@@ -102,13 +104,18 @@ class Server(msgspec.Struct):
 
 
 class Publication(msgspec.Struct):
-    """A publication. `filtered` has the tables with a row filter or a column list."""
+    """A publication.
+
+    Attributes:
+        tables: By table, the OID of the catalog entry that publishes it.
+        filtered: The tables with a row filter or a column list.
+    """
 
     has_all_operations: bool
     is_via_root: bool
     is_owned: bool
     has_generated: bool
-    tables: set[int]
+    tables: dict[int, int]
     filtered: set[int]
 
 

@@ -51,13 +51,13 @@ class Setup:
         }
         self.tables = {one.oid: one for one in catalog.read_tables(session, list(self._names))}
         self.publication = catalog.read_publication(session, publication)
+        self.entries = self.publication.tables if self.publication else {}
         self._publication_sql = session.quote(publication)
 
     @property
     def unpublished(self) -> list[CapturedTable]:
         """The tables that the publication lacks."""
-        published = self.publication.tables if self.publication else set()
-        return [one for one in self.tables.values() if one.oid not in published]
+        return [one for one in self.tables.values() if one.oid not in self.entries]
 
     def publish_statement(self) -> str:
         """Return the statement that publishes the unpublished tables."""

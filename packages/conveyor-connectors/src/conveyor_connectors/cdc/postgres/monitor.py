@@ -34,9 +34,14 @@ class Monitor:
         """A time on the server's clock up to which all commits have been read, or 0."""
         self._task = asyncio.create_task(self._poll())
 
+    @property
+    def has_failed(self) -> bool:
+        """Whether an error has stopped the polling."""
+        return self._task.done()
+
     def check(self) -> None:
         """Raise the error that has stopped the polling, if any."""
-        if self._task.done():
+        if self.has_failed:
             self._task.result()
 
     def take_passed_setup(self) -> Setup | None:

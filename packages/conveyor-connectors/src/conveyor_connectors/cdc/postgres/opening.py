@@ -32,6 +32,8 @@ async def open_position(db: SourceDatabase, setup: Setup, position: Position | N
         if db.config.failover and not (await verified_slot(db, position)).has_failover:
             await db.evict_predecessor()
             await connection.command(f'ALTER_REPLICATION_SLOT "{db.slot}" (FAILOVER true)')
+    entries = (await db.setup() if setup.unpublished else setup).entries
+    position.published = max(entries.get(oid, 0) for oid in setup.tables)
     _adopt_tables(setup, position, copies=db.config.snapshot == "initial")
     return position
 
@@ -65,9 +67,12 @@ def verify_tables(setup: Setup, position: Position) -> None:
             f"table {added[0]} has replaced another table, whose rows remain downstream; {SEEK}."
             " If you have edited tables, apply removals and additions separately instead"
         )
-    for table in setup.unpublished:
-        if table.oid in known:
-            raise Reject(f"table {table.sql} is no longer published, so changes are lost; {SEEK}")
+    for oid, table in setup.tables.items():
+        if oid in known and not 0 < setup.entries.get(oid, 0) <= position.published:
+            raise Reject(
+                f"table {table.sql} was not published continuously, so changes may be missing from"
+                f" the stream; {SEEK}"
+            )
 
 
 async def _publish(setup: Setup, connection: Replication) -> None:

@@ -12,7 +12,7 @@ from conveyor_sdk.positions.position import POSITION_BYTES_MAX
 FORMAT = 1
 SEEK = "run `conveyor seek PIPELINE --stage STAGE --to start` to take a new snapshot"
 
-_HEAD = struct.Struct("!BQQIBB")
+_HEAD = struct.Struct("!BQQIIBB")
 _TABLE = struct.Struct("!IHH")
 PLACE = struct.Struct("!QQ")
 """`lsn` and `count`, which follow `Position.head`."""
@@ -42,6 +42,8 @@ class Position:
         copied: The tables that need no snapshot.
         pending: The tables that need one, in order.
         after: The key of the last copied row of the first pending table.
+        published: The highest OID of the publication's entries for these tables. An entry with a
+            higher one was recreated, so the stream has a gap.
     """
 
     epoch: int
@@ -52,12 +54,14 @@ class Position:
     copied: list[Known] = field(default_factory=list)
     pending: list[Known] = field(default_factory=list)
     after: list[str] | None = None
+    published: int = 0
 
     def head(self) -> bytes:
         """Encode the part that rarely changes."""
         counts = len(self.copied), len(self.pending)
         tables = b"".join(_TABLE.pack(*one) for one in self.copied + self.pending)
-        return _HEAD.pack(FORMAT, self.epoch, self.system, self.timeline, *counts) + tables
+        server = self.system, self.timeline, self.published
+        return _HEAD.pack(FORMAT, self.epoch, *server, *counts) + tables
 
     def without_key(self) -> bytes:
         """Encode everything except `after`."""
@@ -75,14 +79,16 @@ class Position:
         if not isinstance(data, bytes) or data[:1] != bytes([FORMAT]):
             raise unknown
         try:
-            _, epoch, system, timeline, copied, pending = _HEAD.unpack_from(data)
+            _, epoch, system, timeline, published, copied, pending = _HEAD.unpack_from(data)
             end = _HEAD.size + _TABLE.size * (copied + pending)
             tables = [Known(*one) for one in _TABLE.iter_unpack(data[_HEAD.size : end])]
             lsn, count = PLACE.unpack_from(data, end)
             after = data[end + PLACE.size :].decode().split("\0")[1:] or None
         except (struct.error, ValueError):
             raise unknown from None
-        return cls(epoch, system, timeline, lsn, count, tables[:copied], tables[copied:], after)
+        return cls(
+            epoch, system, timeline, lsn, count, tables[:copied], tables[copied:], after, published
+        )
 
 
 def with_key(start: bytes, key: list[str]) -> bytes | None:

@@ -139,17 +139,22 @@ class Capture:
                         async for notice in self._follow_schema():
                             yield notice
                         yield Advance(position.encode())
+            except psycopg.Error:
+                self._monitor.check()
+                raise
             finally:
                 confirming.cancel()
 
     async def _confirm(self, connection: Replication) -> None:
         """Send status messages, also without credit, or the server would close the connection."""
         with suppress(psycopg.Error):  # The reader reports it.
-            while True:
+            while not self._monitor.has_failed:
                 lsn = min(self._committed.get(self._position.epoch, 0), self._position.lsn)
                 connection.confirm(lsn, wants_reply=self._is_reading)
                 self._is_reading = False
                 await asyncio.sleep(STATUS_S)
+            # A server that is shutting down would otherwise wait until backpressure ends.
+            connection.disconnect()
 
     async def _follow_schema(self) -> AsyncGenerator[object, None]:
         """Announce added columns, or schedule a copy. `ALTER TABLE` is not in the stream."""

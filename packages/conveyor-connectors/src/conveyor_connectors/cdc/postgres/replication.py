@@ -7,6 +7,8 @@ whereas this source must confirm only committed positions.
 from __future__ import annotations
 
 import asyncio
+import os
+import socket
 import struct
 import time
 from collections.abc import AsyncIterator
@@ -79,6 +81,11 @@ class Replication:
         self._libpq.put_copy_data(struct.pack("!cQQQq?", b"r", lsn, lsn, lsn, now, wants_reply))
         self._libpq.flush()
 
+    def disconnect(self) -> None:
+        """Break the connection. The descriptor stays open, because `receive` may be watching it."""
+        with socket.socket() as unconnected:
+            os.dup2(unconnected.fileno(), self._libpq.socket, inheritable=False)
+
     async def _expect_stream(self) -> None:
         while self._libpq.flush() or self._libpq.is_busy():
             await self._wait()
@@ -90,8 +97,8 @@ class Replication:
             raise psycopg.OperationalError("the server has closed the stream")
 
     async def _wait(self) -> None:
-        loop, readable, socket = asyncio.get_running_loop(), asyncio.Event(), self._libpq.socket
-        loop.add_reader(socket, readable.set)
+        loop, readable, fd = asyncio.get_running_loop(), asyncio.Event(), self._libpq.socket
+        loop.add_reader(fd, readable.set)
         try:
             async with asyncio.timeout(POLL_S):
                 await readable.wait()
@@ -100,7 +107,7 @@ class Replication:
             if self._silent_polls * POLL_S > SILENCE_S:
                 raise psycopg.OperationalError(f"no response for {SILENCE_S} seconds") from None
         finally:
-            loop.remove_reader(socket)
+            loop.remove_reader(fd)
 
 
 @asynccontextmanager
