@@ -52,7 +52,7 @@ def test_an_edit_that_drops_the_order_stops_a_running_pipeline(world) -> None:
     world.sidecar("a", "transform:mid", "sink:out", "sink:log")
     world.sidecar("b", "source:src", needs_order=True)
     for last, is_read in (("key", True), ("none", False)):
-        world.pipeline(**branches(mid="key", out=last, log="key"))
+        world.pipeline(update=not is_read, **branches(mid="key", out=last, log="key"))
         world.settle()
         assert bool(world.readers()) is is_read
 

@@ -113,7 +113,7 @@ class ChangeTable(CheckedDelta):
             row.write(values)
             updates = {name: f"coalesce(old.{name}, new.{name})" for name in map(_quoted, values)}
             merge = self._snapshot.merge(
-                row.whole(), "true", "new", "old", commit_properties=self._properties()
+                pa.table(row.whole()), "true", "new", "old", commit_properties=self._properties()
             )
             merge.when_matched_update(updates).execute()
 
