@@ -24,6 +24,17 @@ from conveyor_sdk import Busy
 _PACKETS_AT_ONCE = 500
 
 
+class _TlsSocket(ssl.SSLSocket):
+    """Closes itself after a failed handshake, which paho omits."""
+
+    def do_handshake(self, *arguments: Any, **options: Any) -> None:
+        try:
+            super().do_handshake(*arguments, **options)
+        except OSError:
+            self.close()
+            raise
+
+
 class MqttConnection(Connection):
     """A connection with a session that ends with it, unless a subclass asks for another.
 
@@ -90,7 +101,7 @@ class MqttConnection(Connection):
             copy.shutdown(socket.SHUT_WR)
             async with asyncio.timeout(CLOSE_TIMEOUT_S):
                 while await self._loop.sock_recv(copy, 1 << 16):
-                    await asyncio.sleep(0)
+                    pass
 
     async def _subscribe(self, topics: Sequence[str], *, retained: bool) -> None:
         handling = (
@@ -124,6 +135,7 @@ class MqttConnection(Connection):
         password = None if login.password is None else login.password.get_secret_value()
         client.username_pw_set(login.username, password)
         if context := login.tls_context(required=address.scheme == "mqtts"):
+            context.sslsocket_class = _TlsSocket
             client.tls_set_context(context)
         session = {"clean_start": is_clean, "properties": self._connect_properties()}
         try:
@@ -133,10 +145,10 @@ class MqttConnection(Connection):
             if client.socket() is None:
                 raise ConnectionError("the connection was closed")
         except OSError as error:
-            remedy = (
-                "ca and certificate" if isinstance(error, ssl.SSLError) else "that it is running"
-            )
-            raise Busy(f"cannot connect to {self.broker}: {error}; check url, {remedy}") from None
+            keys = "url, ca and certificate" if context else "url"
+            raise Busy(
+                f"cannot connect to {self.broker}: {error}; check {keys}, and that it is running"
+            ) from None
         return client
 
     def _flush(self) -> None:
@@ -162,7 +174,7 @@ class MqttConnection(Connection):
             before = self._packets
             try:
                 self._client.loop_read()
-            except Exception as error:  # noqa: BLE001 - paho's parser raises many kinds
+            except Exception as error:  # paho's parser raises many kinds.
                 self.fail(f"cannot parse a packet: {error!r}; check url and protocol")
             if self._packets == before:
                 break

@@ -39,18 +39,18 @@ class Subscriber(MqttConnection, Consumer[MQTTMessage]):
         super().__init__(settings, stage, settings.client_id or default_client_id(stage))
         self._settings = settings
         self._warnings: set[str] = set()
-        self._filters = MQTTMatcher()
+        self._filters = MQTTMatcher()  # type: ignore[no-untyped-call]
         for topic in settings.topics:
             self._filters[unshared(topic)] = True
 
     def value_of(self, message: MQTTMessage) -> Record[bytes] | Unreadable | None:
         """Return the record of a message, or None if the config does not ask for it."""
-        settings = self._settings
+        settings, payload = self._settings, bytes(message.payload)
         try:
             topic = message.topic
         except UnicodeDecodeError as error:
-            return Unreadable(message.payload, f"the topic {error.object[:80]!r} is not UTF-8")
-        if not any(self._filters.iter_match(topic)):
+            return Unreadable(payload, f"the topic {error.object[:80]!r} is not UTF-8")
+        if not any(self._filters.iter_match(topic)):  # type: ignore[no-untyped-call]
             self._warn("skipping messages of earlier subscriptions, such as one on %s", topic)
             return None
         if not message.qos:
@@ -61,7 +61,7 @@ class Subscriber(MqttConnection, Consumer[MQTTMessage]):
             if not settings.retained:
                 return None
             headers[_RETAINED] = "true"
-        record = Record(message.payload, topic, headers=headers)
+        record = Record(payload, topic, headers=headers)
         return checked(record, settings.format, settings.oversize, f"a message on {topic}")
 
     async def _open(self) -> None:
@@ -75,7 +75,7 @@ class Subscriber(MqttConnection, Consumer[MQTTMessage]):
         await self._subscribe(self._settings.topics, retained=self._settings.retained)
 
     def _connect_properties(self) -> Properties:
-        properties = Properties(PacketTypes.CONNECT)
+        properties = Properties(PacketTypes.CONNECT)  # type: ignore[no-untyped-call]
         properties.SessionExpiryInterval = self._settings.session_expiry_ms // 1000
         properties.ReceiveMaximum = self._settings.prefetch
         return properties

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 _IN_FLIGHT = 100
 """The window if the broker announces none."""
 _PACKET_OVERHEAD = 9
-_BAD_MESSAGE = ("Topic name invalid", "Payload format invalid", "Packet too large")
+_BAD_MESSAGE = ("Topic name invalid", "Payload format invalid")
 
 
 class TopicPublisher(MqttConnection, Publisher):
@@ -52,7 +52,8 @@ class TopicPublisher(MqttConnection, Publisher):
                     outcomes[index] = Reject(f"the topic or a header is invalid: {error}")
             await self.until(lambda: not self._in_flight)
         except Busy as busy:
-            outcomes = dict.fromkeys(range(len(records)), busy) | outcomes
+            hinted = Busy(f"{busy.reason}. If a message was too large, set maxPayloadSize")
+            outcomes = dict.fromkeys(range(len(records)), hinted) | outcomes
         return {index: error for index, error in outcomes.items() if error}
 
     async def _open(self) -> None:
@@ -61,11 +62,13 @@ class TopicPublisher(MqttConnection, Publisher):
 
     def _send(self, index: int, record: Record[bytes]) -> None:
         payload = outgoing(record.value, self._settings.format)
+        if (limit := self._settings.max_payload_size) and len(payload) > limit:
+            raise Reject(f"the record has {len(payload)} bytes, but maxPayloadSize is {limit}")
         topic = check_string(self._topic.render(payload))
         properties = self._properties(record) if self._is_v5 else None
         if limit := getattr(self._limits, "MaximumPacketSize", 0):
             size = len(payload) + len(topic.encode()) + _PACKET_OVERHEAD
-            size += len(properties.pack()) if properties else 1
+            size += len(properties.pack()) if properties else 1  # type: ignore[no-untyped-call]
             if size > limit:
                 raise Reject(f"the message has {size} bytes, but {self.broker} allows {limit}")
         sent = self._client.publish(topic, payload, 1, self._settings.retain, properties)
@@ -81,7 +84,7 @@ class TopicPublisher(MqttConnection, Publisher):
         ]
         if not pairs:
             return None
-        properties = Properties(PacketTypes.PUBLISH)
+        properties = Properties(PacketTypes.PUBLISH)  # type: ignore[no-untyped-call]
         properties.UserProperty = pairs
         return properties
 

@@ -30,6 +30,7 @@ _REMEDIES = {
     "NOT_ALLOWED": "check the virtual host in url, and the user's permissions for it",
     "NOT_FOUND": "create it, or correct its name",
     "acknowledgement": "the messages are redelivered; raise consumer_timeout or lower prefetch",
+    "EXTERNAL": "the broker lacks this login mechanism; enable rabbitmq_auth_mechanism_ssl",
     "SSL": "check ca, certificate, and the scheme and port of url",
 }
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 from pydantic import field_validator
 
 from conveyor_connectors.connector import Connector, ConnectorType, Finding
-from conveyor_connectors.fields import Flag, Mark
+from conveyor_connectors.fields import ByteCount, Flag, Mark
 from conveyor_connectors.mqtt.settings import BrokerSettings, String
 from conveyor_connectors.queues.templates import Template
 from conveyor_connectors.stage import Stage
@@ -35,6 +35,10 @@ class MqttSink(BrokerSettings, Connector):
     """Whether the broker keeps the last message of each topic for future subscribers."""
     client_id: Annotated[String, Mark.ADVANCED] = ""
     """The client ID. The default is random. A stage with a fixed ID must run on one host only."""
+    max_payload_size: Annotated[ByteCount | None, Mark.ADVANCED] = None
+    """Larger records become dead letters. Set it if the broker has a limit that it does not
+    announce, such as Mosquitto's `message_size_limit`.
+    """
 
     @field_validator("topic")
     @classmethod
