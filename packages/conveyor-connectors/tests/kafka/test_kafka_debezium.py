@@ -41,6 +41,8 @@ def messages(row, its_headers, **settings):
         (["time", "time", "mysql"], "-100:00:00", -360_000_000_000, "MicroTime"),
         (["boolean", "tinyint(1)", "mysql"], True, 1, "int16"),
         (["integer", "int(10) unsigned", "mysql"], 2**32 - 1, 2**32 - 1, "int64"),
+        (["text", "integer[]"], "{1,NULL}", [1, None], "array"),
+        (["text", "text[]"], r'{a,"b,\"c","NULL",""}', ["a", 'b,"c', "NULL", ""], "array"),
         (["json"], "a", '"a"', "Json"),
         (["binary"], "AP8=", "AP8=", "bytes"),
         (["date"], None, None, "Date"),

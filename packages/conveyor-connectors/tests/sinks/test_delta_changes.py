@@ -193,3 +193,12 @@ def test_changes_are_applied_on_s3(apply, minio):
 def test_a_table_must_be_below_the_path(table):
     with pytest.raises(ValidationError, match="not a directory below path"):
         DeltaSink(path="lake", mode="changes", table=table)
+
+
+@pytest.mark.long
+def test_large_merges_and_compactions_keep_one_row_per_key(apply, tmp_path, monkeypatch):
+    monkeypatch.setattr("conveyor_connectors.lake.change_table.COMPACT_AFTER", 2)
+    keys = range(12_000)
+    for number in (1, 2):
+        apply(*(change("update", number, {"id": key, "a": str(number)}) for key in keys))
+    assert rows_in(tmp_path / "t") == [(key, "2") for key in keys]

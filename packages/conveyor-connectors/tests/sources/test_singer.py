@@ -52,6 +52,7 @@ def start(tmp_path):
         yield lambda **more: sidecar.start(SingerSource, CONFIG | {"directory": tmp_path} | more)
 
 
+@pytest.mark.long
 def test_a_failed_tap_does_not_complete_and_resumes_at_its_last_state(start, tmp_path):
     append(tmp_path, *(record({"id": n}) for n in range(3)), "crash")
     stage = start()

@@ -51,10 +51,10 @@ def test_key_order_is_not_enough_for_a_source_that_needs_partition_order(world) 
 def test_an_edit_that_drops_the_order_stops_a_running_pipeline(world) -> None:
     world.sidecar("a", "transform:mid", "sink:out", "sink:log")
     world.sidecar("b", "source:src", needs_order=True)
-    for last, is_read in (("key", True), ("none", False)):
-        world.pipeline(update=not is_read, **branches(mid="key", out=last, log="key"))
+    for edit, (last, reader) in enumerate([("key", "b"), ("none", ""), ("key", "b")]):
+        world.pipeline(update=edit > 0, **branches(mid="key", out=last, log="key"))
         world.settle()
-        assert bool(world.readers()) is is_read
+        assert world.readers() == {"0": reader}
 
 
 def test_a_running_pipeline_stops_when_its_source_loses_stable_offsets(world) -> None:

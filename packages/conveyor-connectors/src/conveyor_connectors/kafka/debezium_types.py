@@ -21,6 +21,7 @@ _INTEGERS = {
     "int16": re.compile(r"tinyint.*|smallint(?!.*unsigned).*"),
     "int32": re.compile(r"(smallint|mediumint|year).*|int(?!.*unsigned).*"),
 }
+_ITEM = re.compile(r'"((?:[^"\\]|\\.)*)"|([^,]+)', re.DOTALL)
 
 
 class Form(NamedTuple):
@@ -65,7 +66,20 @@ def form_of(portable: str, native: str, dialect: str, decimals: str) -> Form:
         return _time_form(kind, native, is_mysql=dialect == "mysql")
     if kind == "float":
         return Form(schema_of("float" if native in ("real", "float") else "double"))
+    if kind == "text" and (item := _ARRAYS.get(re.sub(r"\(\d+\)", "", native))):
+        schema = {"type": "array", "items": item[0], "optional": True}
+        return Form(schema, lambda text: _items(text, item[1]))
     return _PLAIN[kind]
+
+
+def _items(literal: str, convert: Callable[[str], object]) -> list[object]:
+    """Parse a one-dimensional array as PostgreSQL prints it."""
+    if (inner := literal[literal.index("{") + 1 : -1]).startswith("{"):
+        raise ValueError
+    return [
+        None if plain == "NULL" else convert(plain or re.sub(r"\\(.)", r"\1", quoted))
+        for quoted, plain in _ITEM.findall(inner)
+    ]
 
 
 def _integer(text: str) -> int:
@@ -156,4 +170,14 @@ _PLAIN = {
         schema_of("int32", "io.debezium.time.Date"),
         lambda text: (date.fromisoformat(text) - _EPOCH.date()).days,
     ),
+}
+_ARRAYS: dict[str, tuple[Schema, Callable[[str], object]]] = {
+    "smallint[]": (schema_of("int16"), int),
+    "integer[]": (schema_of("int32"), int),
+    "bigint[]": (schema_of("int64"), int),
+    "real[]": (schema_of("float"), _double),
+    "double precision[]": (schema_of("double"), _double),
+    "boolean[]": (schema_of("boolean"), lambda text: text == "t"),
+    "uuid[]": (_PLAIN["uuid"].schema, str),
+    **dict.fromkeys(("text[]", "character[]", "character varying[]"), (schema_of("string"), str)),
 }

@@ -178,7 +178,8 @@ class PipelineSteps:
         self.is_active = True
         sources = self._sources(pipeline)
         candidates = {stage.id: hosts.candidates(stage) for stage in pipeline.stages}
-        wrong = "; ".join((*self._errors(pipeline), *unmet_needs(pipeline, candidates)))
+        unmet = tuple(unmet_needs(pipeline, candidates))
+        wrong = "; ".join((*self._errors(pipeline), *unmet))
         origins = origins_of(self._state, self._record, {one: candidates[one] for one in sources})
         databases = databases_of(self._state, self._record, pipeline, candidates)
         candidates |= {stage: one.admitted for stage, one in (origins | databases).items()}
@@ -212,9 +213,8 @@ class PipelineSteps:
             self._commands += [command for one in origins.values() for command in one.commands()]
         self._assign_stages(placement)
         for stage, parts in sources.items():
-            self._commands += parts.commands(
-                placement[stage], ready=ready, gate=self.gates.get(stage)
-            )
+            readers = {} if unmet else placement[stage]  # `Pending` alone stops no reader.
+            self._commands += parts.commands(readers, ready=ready, gate=self.gates.get(stage))
         if not wrong:
             self._commands += tick_commands(self._state, of, pipeline, placement, self._leaving)
             self._commands += ends.commands()
