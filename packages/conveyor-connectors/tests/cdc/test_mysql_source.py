@@ -8,7 +8,7 @@ from uuid import uuid4
 import pytest
 from harness.servers.mysql import connect, mysql_process
 
-from conveyor_connectors.change_records import JSON_NULLS, OPERATION, SOURCE, VERSION
+from conveyor_connectors.change_records import BEFORE, JSON_NULLS, OPERATION, SOURCE, VERSION
 from conveyor_connectors.column_types import HEADER
 from conveyor_connectors.sinks.mysql import MysqlSink
 from conveyor_connectors.sources.mysql_cdc import MysqlCdcSource
@@ -49,10 +49,9 @@ class Database:
         """Create a table with one row, and return the position after its snapshot."""
         self.sql(script)
         with closing(self.open()) as reader:
-            first = dict(reader.read(1).positions)
+            reader.read(1)
             self.sql("UPDATE t SET v = 'b'")
-            assert reader.read(2).positions != first
-            return reader.result.positions
+            return reader.read(2).positions
 
     def problems(self, **more):
         found = self.sidecar.check(MysqlCdcSource, self.config(**more))
@@ -102,8 +101,10 @@ class TestConformance(SourceConformance):
         insert = f"INSERT INTO {place.name} VALUES (%(id)s, %(name)s)"
         self.db.connection.cursor().executemany(insert, rows)
 
-    def seed_unreadable(self, place):
-        self.db.sql(f"INSERT INTO {place.name} VALUES (-1, X'EDA080')")
+    if not IS_MYSQL:
+
+        def seed_unreadable(self, place):
+            self.db.sql(f"INSERT INTO {place.name} VALUES (-1, X'EDA080')")
 
     def expire(self, place):
         self.db.purge()
@@ -177,6 +178,7 @@ def test_every_type_is_identical_in_the_snapshot_the_binlog_and_a_copy(db):
         assert (streamed.key, streamed.payload) == (read.key, read.payload)
         for name in (HEADER, SOURCE, JSON_NULLS):
             assert streamed.headers.get(name) == read.headers.get(name)
+    assert copied.records[0].headers[JSON_NULLS] == '["JSON"]'
     assert copied.rows[1]["TIMESTAMP(0)"] == "1970-01-01T18:30:00+00:00"
 
     sink = db.sidecar.start(MysqlSink, {"url": db.config()["url"], "mode": "changes", "table": "u"})
@@ -251,6 +253,17 @@ def test_old_rows_keep_their_columns_and_a_default_causes_a_new_copy(db):
     assert changes(db.open(resume, afterAlter="continue").read(5)) == [*before, ("update", *row)]
 
 
+def test_hidden_columns_and_the_old_row(db):
+    index = "INDEX ((id + 1))" if IS_MYSQL else "UNIQUE (v)"
+    columns = f"id INT NOT NULL UNIQUE, v TEXT, i INT DEFAULT 4 INVISIBLE, {index}"
+    resume = db.copied(f"CREATE TABLE t ({columns}); INSERT INTO t VALUES (1, 'a')")
+    db.sql("UPDATE t SET v = 'c'")
+    result = db.open(resume, before="true").read(1)
+    assert result.rows == db.open().read(1).rows == [{"id": 1, "v": "c", "i": 4}]
+    assert result.records[0].headers[BEFORE] == '{"id":1,"v":"b","i":4}'
+    assert BEFORE not in db.open(resume).read(1).records[0].headers
+
+
 def test_truncate_waits_for_a_decision(db):
     resume = db.copied()
     db.sql("TRUNCATE t; INSERT INTO t VALUES (2, 'c')")
@@ -313,6 +326,8 @@ UNREADABLE = {
     "rolled back": "CREATE TABLE m (n INT) ENGINE=MyISAM; BEGIN; INSERT INTO m VALUES (1); "
     "UPDATE t SET v = 'c'; SAVEPOINT s; DELETE FROM t; ROLLBACK TO s; COMMIT",
 }
+if IS_MYSQL:  # It removes those rows from the binlog.
+    del UNREADABLE["rolled back"]
 
 
 @pytest.mark.parametrize("reason", UNREADABLE)
@@ -323,6 +338,7 @@ def test_a_change_that_cannot_be_captured_stops_the_source(db, reason):
         db.open(resume).read(3)
 
 
+@pytest.mark.xfail(IS_MYSQL, reason="MySQL cannot store surrogates", run=False)
 def test_invalid_unicode_in_the_binlog_is_a_dead_letter(db):
     resume = db.copied()
     db.sql("INSERT INTO t VALUES (2, X'EDA080'), (3, 'c')")

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 from conveyor_connectors.cdc.settings import ChangeSource
 from conveyor_connectors.connector import ConnectorType, Finding
-from conveyor_connectors.fields import Mark, Secret
+from conveyor_connectors.fields import Flag, Mark, Secret
 from conveyor_connectors.sql.settings import MysqlUrl, mysql_address
 from conveyor_connectors.stage import Stage
 
@@ -49,6 +49,10 @@ tables: [customers, orders]"""
     """What to do after an `ALTER TABLE` that changes existing rows, such as a new column with a
     default. `snapshot` emits the table's rows again, and `continue` leaves them as they are
     downstream.
+    """
+    before: Annotated[Flag, Mark.ADVANCED] = False
+    """Put the old row of an update into the header `conveyor-before`. Transforms that mask fields
+    do not mask it.
     """
 
     def backend(self, stage: Stage) -> MysqlBackend:

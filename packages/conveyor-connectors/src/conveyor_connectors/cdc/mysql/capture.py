@@ -58,7 +58,7 @@ def capture(
                 f"the binlog of {backend.label} was purged or is unreadable at the position, so "
                 f"changes are missing. {SEEK}. The server reports: {error.args[1]:.300}"
             ) from None
-        raise ServerTrouble(outcome_of(error).reason) from None
+        raise ServerTrouble(f"cannot read {backend.label}: {outcome_of(error).reason}") from None
 
 
 class _Capture:
@@ -77,6 +77,8 @@ class _Capture:
     def _copy(self, index: int) -> Iterator[list[object]]:
         """Pages are newer than the position. The changes since then make the copy converge."""
         table, position, rows_max = self._tables[index], self._position, self._config.batch_size
+        with closing(binlog.read_events(self._server.backend, position.gtids)) as events:
+            next(events)  # Detect a purged position now rather than after a long copy.
         self._progress.activity = f"copying {table.name}"
         headers = {VERSION: position.version(0)}
         rows, after = min(FIRST_PAGE_ROWS, rows_max), position.stored.after

@@ -17,7 +17,7 @@ from conveyor_connectors.cdc.mysql.statements import Effect, Statement
 from conveyor_connectors.cdc.mysql.table_map import TableMap
 from conveyor_connectors.cdc.mysql.tables import CapturedTable, Records
 from conveyor_connectors.cdc.mysql.wire import Buffer
-from conveyor_connectors.change_records import TRANSACTION, VERSION, Operation
+from conveyor_connectors.change_records import BEFORE, TRANSACTION, VERSION, Operation
 from conveyor_sdk import Busy, Reject
 
 if TYPE_CHECKING:
@@ -138,10 +138,14 @@ class Changes:
                 yield from self._change(records, "delete", images[0])
                 yield from self._change(records, "insert", images[1])
             else:
-                yield from self._change(records, operation, images[-1])
+                yield from self._change(records, operation, *reversed(images))
 
     def _change(
-        self, records: Records, operation: Operation, row: Sequence[Any] = ()
+        self,
+        records: Records,
+        operation: Operation,
+        row: Sequence[Any] = (),
+        before: Sequence[Any] = (),
     ) -> Iterator[object]:
         """A reader resumes at the start of a transaction, and skips what it has emitted."""
         current, stored = self._open, self._position.stored
@@ -150,6 +154,8 @@ class Changes:
             return
         stored.current, stored.count = current.gtid, current.count
         headers = {VERSION: self._position.version(current.count), TRANSACTION: current.gtid}
+        if before and self._config.before:
+            headers[BEFORE] = records.encode(before)[0].decode()
         record = (
             records.of(operation, row, headers, current.time)
             if row

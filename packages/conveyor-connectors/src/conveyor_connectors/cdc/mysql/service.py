@@ -66,6 +66,7 @@ def build_source(config: MysqlCdcSource, stage: Stage) -> Source:
             await batches.aclose()
 
     changes.needs_order = True
+    changes.needs_partition_order = config.truncate == "apply"
     return changes
 
 

@@ -31,6 +31,7 @@ _KINDS = {
     **{"tinyint": "integer", "datetime": "timestamp"},
 }
 """The binlog has neither the display width that marks a boolean, nor a column's comment."""
+_JSON_NULL = msgspec.Raw(b"null")
 _encode = msgspec.json.Encoder().encode
 
 
@@ -139,12 +140,20 @@ class Records:
         time: datetime | None = None,
     ) -> Record[bytes] | Unreadable:
         """Return a row's record, or its dead letter."""
-        values, headers = (
-            dict(zip(self._names, row, strict=True)),
-            self._headers[operation] | headers,
-        )
-        if nulls := [one for one in self._documents if (values[one] or "").strip() == "null"]:
+        value, values, bad = self.encode(row)
+        headers = self._headers[operation] | headers
+        if nulls := [one for one in self._documents if values[one] == _JSON_NULL]:
             headers[JSON_NULLS] = format_names(nulls)
+        key = [values[self._names[at]] for at in self._key]
+        record = Record(value, key=record_key(key), headers=headers, event_time=time)
+        if not bad or operation == "delete":
+            return record
+        problem = f"column {bad[0]!r} has invalid Unicode or JSON. Correct the row"
+        return Unreadable(record, f"table {self._table}, key {key!r:.100}: {problem}")
+
+    def encode(self, row: Sequence[Any]) -> tuple[bytes, dict[str, Any], list[str]]:
+        """Return a row's JSON, its values by column, and the columns whose values are invalid."""
+        values = dict(zip(self._names, row, strict=True))
         bad = []
         for name, form in self._forms:
             try:
@@ -159,9 +168,4 @@ class Records:
                     values[name] = json.dumps(text)[1:-1]
                     bad.append(name)
             value = _encode(values)
-        key = [values[self._names[at]] for at in self._key]
-        record = Record(value, key=record_key(key), headers=headers, event_time=time)
-        if not bad or operation == "delete":
-            return record
-        problem = f"column {bad[0]!r} has invalid Unicode or JSON. Correct the row"
-        return Unreadable(record, f"table {self._table}, key {key!r:.100}: {problem}")
+        return value, values, bad
