@@ -2,6 +2,7 @@
 
 import random
 
+import msgspec
 import pyarrow as pa
 import pytest
 
@@ -204,6 +205,28 @@ def test_the_stage_waits_rather_than_corrupt_a_table(sqlite_db):
     db.sql("CREATE TABLE t (id int PRIMARY KEY)")
     with pytest.raises(Waiting, match=r"not the source.*ADD COLUMN"):
         apply(db, insert)
+
+
+@pytest.mark.parametrize(
+    ("source", "message"),
+    [
+        ({"types": {"id": "text"}}, "'id' is INTEGER, but text in the source"),
+        ({"types": TYPES | {"a": "binary"}}, "'a' is TEXT, but binary"),
+        ({"types": TYPES | {"A": "text"}}, "both match the column"),
+        ({"name": "u"}, "would share the table t"),
+    ],
+)
+def test_a_source_that_no_longer_matches_the_copy(sqlite_db, source, message):
+    changes = change("insert", 1, {"id": 1}), change("insert", 2, {"id": "007"}, **source)
+    with pytest.raises(Waiting, match=message):
+        apply(sqlite_db, *changes, table="t")
+
+
+def test_a_json_default_keeps_its_text(sqlite_db):
+    backfill = {"c": msgspec.Raw(b"null"), "d": msgspec.Raw(b"[1.10]")}
+    added = change("schema", 2, {}, {"c": "json", "d": "json"}, backfill=backfill)
+    assert not apply(sqlite_db, change("insert", 1, {"id": 1}), added)
+    assert sqlite_db.rows("c, d") == [("null", "[1.10]")]
 
 
 def test_check(db):

@@ -33,8 +33,8 @@ class Applier:
 
     def __init__(self, config: SqlSink) -> None:
         self._config = config
-        self._schemas: dict[str, str] = {}
-        """The source schema of each table that has the default name."""
+        self._sources: dict[str, str] = {}
+        """The source of each table, except those that `tables` lists."""
 
     def write(self, session: Session, batch: Batch) -> None:
         """Apply all changes, or raise an outcome as `write_rows` does."""
@@ -49,14 +49,27 @@ class Applier:
         table = config.table_for(source.schema, source.name)
         if not (keys := config.keys or source.key):
             raise Busy(f"the source table {name} has no primary key. Set key in the sink")
-        if not config.table and name not in config.tables and len(self._schemas) < _TABLES_MAX:
-            other = self._schemas.setdefault(table, source.schema)
-            if other != source.schema:
+        if name not in config.tables and len(self._sources) < _TABLES_MAX:
+            other = self._sources.setdefault(table, name)
+            if other != name:
                 raise Busy(
-                    f"{name} and {other}.{source.name} would share the table {table}. Name another"
+                    f"{name} and {other} would share the table {table}. Name another"
                     f" one, as in tables: {{{name}: {source.schema}_{source.name}}}"
                 )
         return config.model_copy(update={"table": table, "key": keys})
+
+
+def _alters_values(column: Column, portable: str, native: str) -> bool:
+    """Return whether a column would silently convert values, such as the text `007` to 7."""
+    if column.declared == native:
+        return False
+    if column.kind == "array":
+        return bool(native)
+    if portable == "text":
+        return column.kind in ("integer", "float", "decimal", "boolean", "binary", "json")
+    if column.kind == "float":
+        return portable.startswith("decimal") or (column.bits == 32 and native.startswith("double"))
+    return portable == "binary" and column.kind == "text"
 
 
 class _Copy:
@@ -95,12 +108,33 @@ class _Copy:
     def _described(self) -> Table | None:
         if (table := usable_table(self._config, self._session)) is None:
             return None
+        self._check_columns(table)
         columns = dict(table.columns)
         for name, values in self._rows.fields.items():
             is_text = isinstance(values, list) or portable_type(values.type) == "text"
             if is_text and name in columns and columns[name].declared == self._native.get(name):
                 columns[name] = self._session.mirrored(columns[name], self._run.types.get(name, ""))
         return replace(table, columns=columns, version=VERSION_COLUMN)
+
+    def _check_columns(self, table: Table) -> None:
+        """Raise `Busy` if a column would store other values than the source has."""
+        config, fields = self._config, dict[str, str]()
+        for field, portable in self._run.types.items():
+            name = spelling(shortened(field, self._session.name_bytes_max), table.columns)
+            if name is None:
+                continue
+            if fields.setdefault(name, field) != field:
+                raise Busy(
+                    f"table {config.table}: {fields[name]!r} and {field!r} both match the column"
+                    f" {name!r}. Add the other column, or rename one with connector/map"
+                )
+            column, native = table.columns[name], self._native.get(field, "")
+            if _alters_values(column, portable, native) and not spelling(field, config.types):
+                raise Busy(
+                    f"table {config.table}: column {name!r} is {column.declared}, but"
+                    f" {native or portable} in the source. Change its type with ALTER TABLE, or"
+                    " list it in the sink's types to accept the conversion"
+                )
 
     def _new_columns(self, table: Table | None, fitting: Fitting) -> dict[str, Column]:
         """Return the source's missing columns in their order, and then those of other fields."""
@@ -118,7 +152,7 @@ class _Copy:
         column = session.planned(column_of(name, chosen or portable) or Column(name, "text"), keys)
         if not chosen and (native := session.native(column, self._native.get(field, ""))):
             column = session.mirrored(native, portable)
-        if (value := self._run.source.backfill.get(field)) is None or name in keys:
+        if (value := self._run.backfill(field)) is None or name in keys:
             return column
         # The default stays, because an insert from before ADD COLUMN can follow a snapshot row.
         values, faults = converted([value], column)

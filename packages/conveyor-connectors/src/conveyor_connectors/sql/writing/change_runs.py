@@ -23,7 +23,7 @@ from conveyor_connectors.change_records import (
 )
 from conveyor_connectors.column_types import HEADER, parse_types
 from conveyor_connectors.sql.schema import DELETED_COLUMN, VERSION_COLUMN
-from conveyor_connectors.sql.writing.rows import Rows, json_rows, table_rows
+from conveyor_connectors.sql.writing.rows import Rows, parsed_rows, table_rows
 from conveyor_sdk import Partial, Reject
 from conveyor_sdk.handlers.tabular.bad_rows import TableRejected
 from conveyor_sdk.handlers.tabular.batches import Batch
@@ -52,6 +52,7 @@ class Run:
         versions: The version of each record.
         records: The metadata of each record.
         payloads: The JSON of each record.
+        deletes: The key of each record that is a delete, by its index in the run.
         table: The rows, if the run is a single record with an Arrow table.
     """
 
@@ -62,6 +63,7 @@ class Run:
     versions: list[str] = field(default_factory=list)
     records: list[record_pb2.Record] = field(default_factory=list)
     payloads: list[bytes] = field(default_factory=list)
+    deletes: dict[int, bytes] = field(default_factory=dict)
     table: pa.Table | None = None
 
     def rows(self, keys: Sequence[str], *, soft_deletes: bool) -> Rows:
@@ -75,7 +77,7 @@ class Run:
             if self.records[0].headers[OPERATION] == "delete":
                 rows.deletes = set(range(rows.count))
         else:
-            rows = json_rows(self.payloads, self.records, keys)
+            rows = parsed_rows(self.payloads, self.deletes, keys)
             self._restore_json(rows)
         rows.fields |= own
         rows.types |= {**self.types, VERSION_COLUMN: "text"}
@@ -86,6 +88,14 @@ class Run:
             added = (VERSION_COLUMN, *[DELETED_COLUMN] * soft_deletes)
             rows.shapes = [shape + added for shape in rows.shapes]
         return rows
+
+    def backfill(self, name: str) -> object:
+        """Return the value of the rows that are older than a column. JSON keeps its text."""
+        value = self.source.backfill.get(name)
+        is_json = self.types[name] == "json" and "[" not in self.source.native.get(name, "")
+        if is_json and name in self.source.backfill:
+            return _raw_fields(_raw_fields(self.records[0].headers[SOURCE])["backfill"])[name]
+        return value
 
     def _restore_json(self, rows: Rows) -> None:
         """Restore what parsing has lost: JSON's own null, and the text of a `json` column."""
@@ -118,9 +128,9 @@ def runs_of(batch: Batch) -> list[Run]:
     latest: dict[tuple[str, str], tuple[str, str, str]] = {}
     faults = {}
     for index, (payload, record) in enumerate(zip(*found, strict=True)):
-        header = record.headers.get
-        shape = _KINDS.get(header(OPERATION, ""), ""), header(SOURCE, ""), header(HEADER, "")
-        version = header(VERSION, "")
+        headers = record.headers  # Indexing is faster than `get`, and a missing header is empty.
+        operation, version = headers[OPERATION], headers[VERSION]
+        shape = _KINDS.get(operation, ""), headers[SOURCE], headers[HEADER]
         if (run := open_runs.get(shape)) is None or not _is_version(version):
             try:
                 runs.append(run := _new_run(record))
@@ -130,6 +140,8 @@ def runs_of(batch: Batch) -> list[Run]:
             table = run.source.schema, run.source.name
             open_runs.pop(latest.get(table, shape), None)
             open_runs[shape], latest[table] = run, shape
+        if operation == "delete":
+            run.deletes[len(run.indexes)] = record.key
         run.indexes.append(index)
         run.versions.append(version)
         run.records.append(record)

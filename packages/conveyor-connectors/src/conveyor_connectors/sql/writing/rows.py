@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from decimal import Decimal
@@ -80,17 +80,33 @@ def json_rows(
     Raises:
         Reject: The records have too many fields.
     """
-    rows = Rows(len(payloads), {}, {})
-    objects = []
     headers: dict[str, None] = {}
-    for index, (payload, record) in enumerate(zip(payloads, records, strict=True)):
+    deletes = {}
+    for index, record in enumerate(records):
         found = record.headers
         if HEADER in found:
             headers[found[HEADER]] = None
+        if is_tombstone(record):
+            deletes[index] = record.key
+    rows = parsed_rows(payloads, deletes, keys)
+    for schema in filter(None, dict.fromkeys(record.row_schema for record in records)):
+        with suppress(pa.ArrowException, OSError):  # A redriven row of a table.
+            rows.types |= _schema_types(pa.ipc.read_schema(pa.py_buffer(schema)))
+    for header in headers:
+        rows.types |= parse_types(header)
+    return rows
+
+
+def parsed_rows(
+    payloads: Sequence[bytes], deletes: Mapping[int, bytes], keys: Sequence[str]
+) -> Rows:
+    """Like `json_rows`, without types. `deletes` has the record keys of tombstones by index."""
+    rows = Rows(len(payloads), {}, {}, deletes=set(deletes))
+    objects = []
+    for index, payload in enumerate(payloads):
         try:
-            if is_tombstone(record):
-                rows.deletes.add(index)
-                value = _deleted_key(payload, record.key, keys)
+            if index in deletes:
+                value = _deleted_key(payload, deletes[index], keys)
             elif type(value := _decode(payload)) is not dict:
                 raise ValueError("the record is not a JSON object")
         except (ValueError, ArithmeticError, RecursionError) as error:
@@ -107,11 +123,6 @@ def json_rows(
         raise Reject(f"the record has more than {FIELDS_MAX} fields")
     rows.fields = {name: [one.get(name) for one in objects] for name in names}
     rows.shapes = shapes if any(len(shape) < len(names) for shape in distinct) else None
-    for schema in filter(None, dict.fromkeys(record.row_schema for record in records)):
-        with suppress(pa.ArrowException, OSError):  # A redriven row of a table.
-            rows.types |= _schema_types(pa.ipc.read_schema(pa.py_buffer(schema)))
-    for header in headers:
-        rows.types |= parse_types(header)
     return rows
 
 
