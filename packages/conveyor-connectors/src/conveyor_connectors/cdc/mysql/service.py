@@ -79,7 +79,7 @@ async def _in_thread(
         threading.Semaphore(BATCHES_AHEAD),
         threading.Event(),
     )
-    ready: asyncio.Queue[T | Exception] = asyncio.Queue()
+    ready: asyncio.Queue[T | Exception] = asyncio.Queue(BATCHES_AHEAD + 1)
 
     def read() -> None:
         try:

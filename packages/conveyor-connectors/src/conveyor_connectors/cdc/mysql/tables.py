@@ -77,7 +77,7 @@ class CapturedTable:
         with self._server.undecoded():
             found = fetch_page(session, self._table.sql, selected, key=key, after=after, rows=rows)
         texts = [at for at, one in enumerate(columns) if one.kind != "binary"]
-        page = []
+        page: list[tuple[list[Any], Place]] = []
         for row in map(list, found):
             for at in texts:
                 if type(row[at]) is bytes:
