@@ -23,7 +23,7 @@ from harness.servers.programs import conda_program
 PASSWORD = "test-p@ssword"
 MESSAGE_BYTES_MAX = 5 << 20
 _RIGHTS = {"admin": "configure write read", "reader": "read", "writer": "write"}
-_ERLANG_FLAGS = "+S 1 +sbwt none -start_epmd false -kernel inet_dist_use_interface {127,0,0,1}"
+_ERLANG_FLAGS = "+sbwt none -start_epmd false -kernel inet_dist_use_interface {127,0,0,1}"
 _CONFIG = """
 listeners.tcp.1 = 127.0.0.1:{port}
 listeners.ssl.1 = 127.0.0.1:{tls_port}

@@ -153,7 +153,8 @@ def test_a_denied_message_is_not_written(broker, sidecar):
 
 
 @pytest.mark.parametrize(
-    ("limit", "config"), [("max_packet_size", {}), ("message_size_limit", {"maxPayloadSize": 1000})]
+    ("limit", "config"),
+    [("max_packet_size", {}), ("message_size_limit", {"maxPayloadSize": "1000B"})],
 )
 def test_records_that_the_broker_cannot_take_are_the_only_dead_letters(sidecar, limit, config):
     with mosquitto(f"{limit} 1000") as broker:
