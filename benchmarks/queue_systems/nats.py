@@ -1,4 +1,4 @@
-"""A retained JetStream stream. The bare consumer is an ordered one, which is faster than `fetch`."""
+"""A retained JetStream stream. The bare consumer is ordered, which is faster than `fetch`."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ import asyncio
 from contextlib import contextmanager
 
 from harness.servers.nats import nats_server
-from nats import NATS
+from nats.aio.client import Client
 
 from queue_systems import Filled, Meter
 
 
-async def _consume(client: NATS, meter: Meter) -> None:
+async def _consume(client: Client, meter: Meter) -> None:
     done = asyncio.Event()
 
     async def count(_: object) -> None:

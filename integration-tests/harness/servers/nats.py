@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 import nats
+from nats.aio.client import Client
 
 from conveyor_cli.processes import free_ports
 from harness.servers.process import ServerProcess, accepts_connections, server_directory
@@ -45,7 +46,7 @@ class NatsServer:
             "password": PASSWORD,
         }
 
-    def run(self, work: Callable[[nats.NATS], Awaitable[Any]]) -> Any:
+    def run(self, work: Callable[[Client], Awaitable[Any]]) -> Any:
         """Call a function with a new connection."""
 
         async def connected() -> Any:
@@ -76,7 +77,7 @@ class NatsServer:
     def publish(self, subject: str, payloads: Iterable[bytes]) -> None:
         """Publish messages, and wait until they are stored."""
 
-        async def publish(client: nats.NATS) -> None:
+        async def publish(client: Client) -> None:
             listed = list(payloads)
             for number, payload in enumerate(listed, 1):
                 if number % 1000 and number < len(listed):
@@ -89,7 +90,7 @@ class NatsServer:
     def messages(self, stream: str) -> list[Any]:
         """Return the messages of a stream that has no gaps."""
 
-        async def read(client: nats.NATS) -> list[Any]:
+        async def read(client: Client) -> list[Any]:
             api = client.jetstream(timeout=60)
             state = (await api.stream_info(stream)).state
             return [await api.get_msg(stream, state.first_seq + n) for n in range(state.messages)]

@@ -8,13 +8,14 @@ from datetime import UTC, datetime
 
 import pytest
 from harness.servers.certificates import self_signed
-from harness.servers.nats import PASSWORD, nats_server
+from harness.servers.nats import PASSWORD, USERS, nats_server
 
 from conveyor_connectors.sinks.nats import NatsSink
 from conveyor_connectors.sources.nats import NatsSource
 from conveyor_connectors.testing import Stopped, Waiting
 from conveyor_connectors.testing.background import wait_until
 from conveyor_sdk import Record
+from conveyor_sdk.record import PAYLOAD_BYTES_MAX
 
 pytestmark = [pytest.mark.long, pytest.mark.servers]
 
@@ -127,6 +128,15 @@ def test_a_work_queue_keeps_messages_until_their_records_are_done(
     new.close()
     stage.stop()
     assert sidecar.start(NatsSource, config | {"consumer": "c"}).open().read(2).rows == [[2], [3]]
+
+
+def test_a_message_too_large_for_a_record_stays_in_the_queue(sidecar):
+    with nats_server(f"{USERS}\nmax_payload: 32MB") as server:
+        server.create("s", retention="workqueue")
+        server.publish("s.a", [bytes(PAYLOAD_BYTES_MAX + 1)])
+        config = server.login | {"stream": "s", "consumer": "c", "format": "raw"}
+        with pytest.raises(Waiting, match="message 1 of s exceeds"):
+            sidecar.start(NatsSource, config).open().read(1)
 
 
 def create_consumer(nats, name, **settings):

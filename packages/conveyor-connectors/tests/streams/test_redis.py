@@ -103,12 +103,13 @@ def test_latest_reads_a_later_stream_from_its_beginning(add, read, sidecar, conf
 def test_malformed_entries_are_dead_letters(redis, name, read):
     for fields in (["a", b"\xff", "h", "1"], ["a", 1, "a", 2], ["b", 1]):
         redis.client.execute_command("XADD", name, "5-*", *fields)
-    flat, raw = read(), read(field="a", format="raw")
+    flat, raw = read(), read(field="a", format="raw", metadata="true")
     assert (flat.rows, raw.rows) == ([{"b": "1"}], [b"\xff"])
     assert f"entry 5-0 of {name} is not UTF-8" in flat.dead_letters[0].reason
     assert flat.dead_letters[1].payload == b'["YQ==","MQ==","YQ==","Mg=="]'
     assert "has no field 'a'" in raw.dead_letters[1].reason
     assert raw.records[0].headers == {"h": "1", "conveyor-redis-id": "5-0"}
+    assert raw.records[0].event_time.ToMilliseconds() == 5
 
 
 def test_the_sink_keeps_every_digit(redis, name, sidecar, config):

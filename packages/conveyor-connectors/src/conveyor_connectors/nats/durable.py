@@ -14,8 +14,9 @@ from conveyor_connectors.nats.messages import Delivery, items_of
 from conveyor_connectors.nats.pulling import PULL_S, SECOND_NS, pull, selection, stream_state
 from conveyor_connectors.nats.session import NotFound, Session
 from conveyor_connectors.policy import Policy
+from conveyor_connectors.queues.consuming import BODY_BYTES_MAX
 from conveyor_connectors.queues.streams import starting_point
-from conveyor_sdk import Backlog, Busy, Context
+from conveyor_sdk import Backlog, Busy, Context, Record, Reject
 
 if TYPE_CHECKING:
     from conveyor_connectors.sources.nats import NatsSource
@@ -112,6 +113,8 @@ class DurableReader:
     async def read(self, resume: object, ctx: Context) -> AsyncIterator[object]:
         """The source's generator. The server keeps the position."""
         config, count = self._config, 0
+        if not isinstance(resume, str | None):
+            raise Reject(f"cannot resume at {resume!r}; use `conveyor seek --to start`")
         if resume is None and ctx.seeks:
             _log.warning("A seek does not move the NATS consumer %s.", config.consumer)
         await self.aclose()
@@ -125,7 +128,13 @@ class DurableReader:
             async with aclosing(pull(session, consumer)) as batches:
                 async for messages in batches:
                     lease.replies.extend(one[1] for one in messages)
-                    for item, _ in items_of(messages, config.stream, config.format):
+                    for item, sequence in items_of(messages, config.stream, config.format):
+                        if type(item) is Record and len(item.value) > BODY_BYTES_MAX:
+                            raise Busy(
+                                f"message {sequence} of {config.stream} exceeds {BODY_BYTES_MAX} "
+                                "bytes; save it, and then remove it with `nats stream rmm`",
+                                after=5,
+                            )
                         count += 1
                         yield item, f"{lease.name}:{count}"
                     if messages:

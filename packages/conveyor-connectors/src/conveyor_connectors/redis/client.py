@@ -89,7 +89,7 @@ class Client:
             )
             connection.tls = {"ssl": context, "server_hostname": address.host} if context else {}
             try:
-                await connection.connect()
+                await connection.connect()  # type: ignore[no-untyped-call]
             except exceptions.AuthenticationError:
                 raise
             except (exceptions.ConnectionError, exceptions.TimeoutError) as error:

@@ -22,22 +22,25 @@ class EntryFormat:
         self._stream, self._kind = stream, kind
         self._field = (field or "").encode()
 
-    def record(
-        self, entry_id: str, fields: list[bytes], time: datetime
-    ) -> Record[bytes] | Unreadable:
-        """Return what the source yields for an entry."""
-        place = f"entry {entry_id} of {self._stream}"
+    def record(self, entry_id: bytes, fields: list[bytes], time: datetime | None) -> object:
+        """Return what the source yields for an entry. Only with `time` does it get the ID too."""
+        if time is None:
+            try:  # A payload without a `Record` is much faster.
+                if not self._field:
+                    return _as_object(fields)
+                if len(fields) == 2 and fields[0] == self._field:
+                    return checked_json(fields[1]) if self._kind == "json" else fields[1]
+            except ValueError:
+                pass  # It becomes a dead letter below.
+        place = f"entry {entry_id.decode()} of {self._stream}"
         try:
             payload, headers = self._split(fields) if self._field else (_as_object(fields), {})
         except ValueError as error:
-            record = Record(_encode(fields), headers={ID_HEADER: entry_id}, event_time=time)
-            return Unreadable(
-                record, f"{place} {error}. The dead letter lists its fields in base64"
-            )
-        record = Record(payload, b"", "", None, time)
-        headers[ID_HEADER] = entry_id
-        record.headers.update(headers)  # type: ignore[attr-defined]  # They need no validation.
-        return incoming(record, self._kind, place) if self._field else record
+            reason = f"{place} {error}. The dead letter lists its fields in base64"
+            return Unreadable(_encode(fields), reason)
+        if time is not None:
+            headers[ID_HEADER] = entry_id.decode()
+        return incoming(Record(payload, headers=headers, event_time=time), self._kind, place)
 
     def fields(self, record: Record[bytes]) -> list[bytes]:
         """Return the entry for a record.
@@ -64,8 +67,6 @@ class EntryFormat:
         return fields
 
     def _split(self, fields: list[bytes]) -> tuple[bytes, dict[str, str]]:
-        if len(fields) == 2 and fields[0] == self._field:
-            return fields[1], {}
         named = dict(zip(fields[::2], fields[1::2], strict=True))
         if 2 * len(named) < len(fields):
             raise ValueError("repeats a field name")

@@ -155,12 +155,12 @@ class StreamReader:
     def _items(self, page: Page) -> list[tuple[object, int]]:
         """Return records with their offsets, up to the first ID that has no offset."""
         items: list[tuple[object, int]] = []
-        known, milliseconds, time, record = b"", 0, EPOCH, self._format.record
+        known, milliseconds, time, record = b"", 0, None, self._format.record
         for entry_id, fields in page.entries:
             head, _, tail = entry_id.partition(b"-")
             if head != known:
                 known, milliseconds = head, min(int(head), MILLISECONDS_LIMIT)
-                time = EPOCH + milliseconds * MILLISECOND
+                time = EPOCH + milliseconds * MILLISECOND if self._config.metadata else None
             if (sequence := int(tail)) >= SEQUENCE_LIMIT or milliseconds == MILLISECONDS_LIMIT:
                 if items:
                     break
@@ -170,5 +170,5 @@ class StreamReader:
                     " Let Redis generate the IDs, and use `conveyor seek` to continue."
                 )
             offset = milliseconds << SEQUENCE_BITS | sequence
-            items.append((record(entry_id.decode(), fields, time), offset))
+            items.append((record(entry_id, fields, time), offset))
         return items

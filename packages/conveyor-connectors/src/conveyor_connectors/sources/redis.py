@@ -18,9 +18,8 @@ from conveyor_sdk import Source
 class RedisSource(RedisSettings, Connector):
     """Reads a Redis stream.
 
-    Each entry becomes a JSON object of strings, unless `field` selects one field as the record. The
-    entry's ID gives the event time and the header `conveyor-redis-id`. A malformed entry becomes a
-    dead letter.
+    Each entry becomes a JSON object of strings, unless `field` selects one field as the record.
+    A malformed entry becomes a dead letter.
 
     The source uses no consumer group and leaves the stream unchanged. It needs Redis 7 or later.
     """
@@ -29,6 +28,10 @@ class RedisSource(RedisSettings, Connector):
     guarantee = "exactly once"
     example = "url: redis://cache:6379\nstream: clicks"
 
+    metadata: Flag = False
+    """Whether a record gets its entry's ID as the header `conveyor-redis-id`, and the time in that
+    ID as its event time. This lowers throughput.
+    """
     start: Start = "earliest"
     """Where the first run begins: `earliest`, `latest`, or a time like `2026-01-31T12:00:00Z`."""
     watch: Flag = True
