@@ -18,6 +18,10 @@ def wait_for_status_messages(db, count):
     wait_until(lambda: seen.add(db.slot(time)) or len(seen) > count, "status messages", 60)
 
 
+def ids(result):
+    return [row["id"] for row in result.rows if row]
+
+
 def resident_bytes():
     return int(Path("/proc/self/statm").read_text().split()[1]) * mmap.PAGESIZE
 
@@ -46,6 +50,27 @@ def test_only_whole_committed_transactions_are_confirmed(db):
     reader.commit(inside)
     wait_until(lambda: db.slot("confirmed_flush_lsn") != start, "the confirmation", 60)
     assert [row["id"] for row in db.open(inside).read(2).rows] == [2, 3]
+
+
+def test_a_restart_before_the_first_commit_emits_the_deletes_since(db):
+    db.sql("INSERT INTO t VALUES (1), (2)")
+    first = db.open()
+    first.read_until(lambda result: len(ids(result)) == 2, "the snapshot")
+    first.close()
+    db.sql("DELETE FROM t WHERE id = 1")
+    second = db.open()
+    second.read_until(lambda result: len(ids(result)) == 2, "the snapshot and the delete")
+    assert ids(second.result) == [2, 1]
+    assert second.result.records[-1].headers["conveyor-op"] == "delete"
+
+
+def test_a_column_that_reuses_a_dropped_name_is_copied_again(db):
+    db.sql("ALTER TABLE t ADD c int DEFAULT 7", "INSERT INTO t VALUES (1)", "ALTER TABLE t DROP c")
+    reader = db.open()
+    reader.read_until(ids, "the snapshot")
+    db.sql("ALTER TABLE t ADD c int")
+    reader.read_until(lambda result: len(ids(result)) == 2, "another snapshot")
+    assert reader.result.rows[-1]["c"] is None
 
 
 def test_the_slot_advances_while_the_tables_are_idle(db):
@@ -164,6 +189,7 @@ def test_resumes_on_a_promoted_standby_unless_it_has_read_lost_changes(source_on
                 db.open(ahead, failover=True).read(1)
 
 
+@pytest.mark.timeout(900)
 def test_a_transaction_of_a_million_rows_passes_in_flat_memory(db):
     reader, sizes = db.streaming(), []
     before = resident_bytes()

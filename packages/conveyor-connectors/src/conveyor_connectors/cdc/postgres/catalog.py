@@ -194,8 +194,9 @@ class CapturedTable(msgspec.Struct):
 
     def needs_copy(self, known: Known) -> bool:
         """Return whether `ALTER TABLE` may have changed values that sinks cannot backfill."""
+        may_reuse_name = len(self.columns) < self.width  # Sinks keep the values of dropped columns.
         return self._checksum(known.width) != known.checksum or any(
-            one.is_filled and one.missing is None
+            may_reuse_name or (one.is_filled and one.missing is None)
             for one in self.columns
             if one.number > known.width
         )

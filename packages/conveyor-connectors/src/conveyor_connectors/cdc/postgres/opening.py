@@ -17,12 +17,14 @@ from conveyor_sdk.source_events import ReplicationLag
 _log = logging.getLogger(__name__)
 
 
-async def open_position(db: SourceDatabase, setup: Setup, position: Position | None) -> Position:
+async def open_position(
+    db: SourceDatabase, setup: Setup, position: Position | None, *, after_seek: bool
+) -> Position:
     """Return the position at which to start, with the tables that are configured now."""
     async with db.replication() as connection:
         if position is None:
             ((system, timeline, *_),) = await connection.command("IDENTIFY_SYSTEM")
-            lsn = await _first_lsn(db, setup, connection)
+            lsn = await _first_lsn(db, setup, connection, after_seek=after_seek)
             position = Position(time.time_ns() // 1_000_000, int(system), timeline, lsn)
         else:
             await verify_history(connection, position)
@@ -82,7 +84,9 @@ async def _publish(setup: Setup, connection: Replication) -> None:
         _log.info("ran %s", statement)
 
 
-async def _first_lsn(db: SourceDatabase, setup: Setup, connection: Replication) -> int:
+async def _first_lsn(
+    db: SourceDatabase, setup: Setup, connection: Replication, *, after_seek: bool
+) -> int:
     slot = await db.run(read_slot, db.slot)
     if slot and not slot.is_suitable:
         raise Busy(f"the slot {db.slot} belongs to another database or plugin; change slot")
@@ -91,6 +95,9 @@ async def _first_lsn(db: SourceDatabase, setup: Setup, connection: Replication) 
         if slot.confirmed is None:
             raise Busy(f"the slot {db.slot} is being created, which waits for open transactions")
         if db.config.snapshot == "never" and setup.publication:
+            return slot.confirmed
+        if not (after_seek or setup.unpublished):
+            # An attempt that committed no position may have copied rows that were deleted since.
             return slot.confirmed
         # The snapshot replaces the slot's changes, which may be older than the publication.
         return parse_lsn((await db.query("SELECT pg_current_wal_flush_lsn()::text"))[0][0])

@@ -43,7 +43,7 @@ def build_source(config: PostgresCdcSource, stage: Stage) -> Source:
         position = None if is_new else Position.decode(resume)
         with closing(SourceDatabase(config, stage, ctx.assignment_term)) as db:
             setup = await db.setup()
-            position = await open_position(db, setup, position)
+            position = await open_position(db, setup, position, after_seek=ctx.seeks > 0)
             for one in setup.findings():
                 if one.status == "warning":
                     _log.warning("%s: %s; %s", one.subject, one.message, one.remedy)
