@@ -115,8 +115,18 @@ async def test_what_speaks_grpc_and_is_no_router_is_skipped(serve: Any, found: A
         assert await channel.call(get, REQUEST) == found
     async with LeaderChannel([address]) as channel:
         with pytest.raises(errors.UnreachableError, match="not a Conveyor router"):
-            await channel.call(get, REQUEST, timeout_s=0.3)
+            await channel.call(get, REQUEST, timeout_s=2)
     await stranger.stop(None)
+
+
+@pytest.mark.asyncio
+async def test_a_backoff_that_oversleeps_keeps_the_cause(serve: Any, monkeypatch: Any) -> None:
+    server, _ = await serve(answering(errors.NotLeaderError("an election is running")))
+    sleep = asyncio.sleep
+    monkeypatch.setattr(asyncio, "sleep", lambda _: sleep(2))
+    async with LeaderChannel([server.address]) as channel:
+        with pytest.raises(errors.NotLeaderError, match="an election"):
+            await channel.call(get, REQUEST, timeout_s=2)
 
 
 @pytest.mark.asyncio
@@ -195,7 +205,7 @@ async def test_each_call_has_a_deadline(serve: Any) -> None:
     server, _ = await serve(hang)
     async with LeaderChannel([server.address]) as channel:
         with pytest.raises(errors.DeadlineError) as caught:
-            await channel.call(get, REQUEST, timeout_s=0.3)
+            await channel.call(get, REQUEST, timeout_s=2)
     assert not caught.value.retry_safe
 
 

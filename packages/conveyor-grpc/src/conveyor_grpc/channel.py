@@ -219,6 +219,8 @@ class LeaderChannel:
         deadline = loop.time() + timeout_s
         connect_s = max(timeout_s / 2, CONNECT_TIMEOUT_S)
         answer_s = max(timeout_s / 2, 0.25) if repeatable else timeout_s
+        # A later retry would time out, and its error would hide the cause of the earlier ones.
+        retry_until = deadline - min(timeout_s / 4, 0.1)
         route = _Route(self, self._leader or self._rotate())
         while True:
             try:
@@ -234,9 +236,11 @@ class LeaderChannel:
                 if not isinstance(error, _TRANSIENT) or not (error.retry_safe or repeatable):
                     raise
                 wait_s = route.after(error)
-                if loop.time() + wait_s >= deadline:
+                if loop.time() + wait_s >= retry_until:
                     raise
                 await asyncio.sleep(wait_s)
+                if loop.time() >= retry_until:
+                    raise
             else:
                 self._leader = route.address
                 return response
