@@ -35,7 +35,7 @@ class _Blocking(Generic[A]):
         self.close()
 
     def close(self) -> None:
-        """End the lease. Does nothing if it has ended, or in a forked child."""
+        """Release the lease. Does nothing if it is already released, or in a forked child."""
         if not self._loop.forked:
             with contextlib.suppress(LoopClosed):
                 self._loop.run(self._inner.close())

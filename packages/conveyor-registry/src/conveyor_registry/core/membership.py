@@ -66,7 +66,7 @@ class Membership:
 
     @property
     def replaceable(self) -> bool:
-        """Whether the membership has ended and the application has seen that."""
+        """Whether the member is out of the group and the application has seen that."""
         return self.ended and not (self._active or self._stopping)
 
     @property

@@ -41,7 +41,7 @@ PROBE_MIN_MS, PROBE_MAX_MS = 100, 5_000
 _QUEUES_AHEAD = 10
 _SHOWN_WAIT_MS = 1_000
 TAIL_ROWS_MAX = 1_000
-"""The most rows that are released together because the input seems to have ended."""
+"""The most rows that are released together because the input appears to be exhausted."""
 _REMEDY = (
     "fix the service, and the held records are retried; if the records are bad, raise `Reject` "
     "for them or set `circuitBreaker: {enabled: false}`"
