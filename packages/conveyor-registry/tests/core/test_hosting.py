@@ -385,3 +385,29 @@ def test_a_pause_without_the_host_of_the_source_is_not_a_drain(world, hosts, hos
     world.settle()
     assert world.phase()[0] is PipelinePhase.STOPPED
     assert is_drained(world.state, world.state.pipelines[P], document()) is not host_is_lost
+
+
+@pytest.mark.parametrize(
+    ("needy", "before", "after", "edit", "is_rejected"),
+    [
+        ("src", "partition", "partition", {}, False),
+        ("src", "partition", "key", {}, True),
+        ("src", "partition", "none", {"id": "new", "renamedFrom": "src"}, True),
+        ("src", "partition", "none", {"config": {"path": "b"}}, True),
+        ("src", "partition", "key", {"config": {"path": "b"}}, False),
+        ("src", "partition", "none", {"source": "other"}, False),
+        ("src", "none", "none", {}, False),
+        ("out", "partition", "none", {}, True),
+        ("out", "partition", "none", {"config": {"mode": "append"}}, False),
+    ],
+)
+def test_an_edit_must_keep_the_order_that_a_stage_needs(
+    world, running: Hosts, needy: str, before: str, after: str, edit: dict, is_rejected: bool
+) -> None:
+    running.traits[needy] = {"needs_order": True, "needs_partition_order": True}
+    world.pipeline(update=True, **spec(edges=[{"from": "src", "to": "out", "order": before}]))
+    running.build()
+    state, edges = world.state, [{"from": edit.get("id", "src"), "to": "out", "order": after}]
+    edited = document(edges=edges, **{needy: edit})
+    problems = PipelineChange(state, Matcher(state), state.pipelines[P], edited).lost_order({})
+    assert [one.path for one in problems] == [("spec", "edges")] * is_rejected

@@ -22,8 +22,19 @@ from conveyor_registry.core.data_effects import (
 )
 from conveyor_registry.core.matching import Matcher, parsed_pipeline
 from conveyor_registry.core.stage_databases import NOT_REACHED, database_used, name_of
+from conveyor_registry.core.stage_needs import missing_order
 from conveyor_registry.core.stage_storage import pending_renames, predecessors, storage_commands
-from conveyor_registry.model import DocumentRefused, Graph, Pipeline, Problem, ServiceKind, Stage
+from conveyor_registry.model import (
+    DocumentKey,
+    DocumentRefused,
+    Graph,
+    Pipeline,
+    Problem,
+    ServiceDocument,
+    ServiceKind,
+    Stage,
+    connector_of,
+)
 from conveyor_registry.model.policies import Delivery
 from conveyor_registry.model.problem import Path
 
@@ -105,6 +116,39 @@ class PipelineChange:
                     path,
                     f"the pipeline has no stage {stage.renamed_from!r}, so nothing is carried over;"
                     f" its stages are {', '.join(sorted(self._old_ids))}",
+                )
+
+    def lost_order(self, given: Mapping[DocumentKey, ServiceDocument]) -> Iterator[Problem]:
+        """Yield an error for each stage that has the order it needs, and would lose it.
+
+        A connector's needs follow from its config, so the planner checks those of a new config once
+        a host has built it. Only a source is assumed to keep its need for order by key.
+
+        Args:
+            given: The service documents that are applied together with the pipeline.
+        """
+        for new_id, old_id in self._continued.items():
+            old, new = self.before.stage(old_id), self._after.stage(new_id)
+            services = [one.service for one in self._matcher.candidates_in(self._record, old)]
+            is_same = (old.service, old.version) == (new.service, new.version)
+            if not is_same or not any(one.needs_order for one in services):
+                continue
+            by_partition = any(one.needs_partition_order for one in services)
+            if missing_order(self.before, old, by_partition=by_partition):
+                continue
+            if before := self._matcher.connector(self._after.id, old):
+                key = DocumentKey(new.kind, self._after.namespace, new.service)
+                stored = self._matcher.document(self._after.namespace, new.kind, new.service)
+                after = connector_of(self._after.id, new, given.get(key, stored))
+                if after is None or after.name != before.name:
+                    continue
+                if after.config != before.config:
+                    if new.kind is not ServiceKind.SOURCE:
+                        continue
+                    by_partition = False
+            if missing := missing_order(self._after, new, by_partition=by_partition):
+                yield Problem.error(
+                    ("spec", "edges"), f"this change would stop stage {new.id!r}: {missing}"
                 )
 
     def path_of(self, effect: DataEffect) -> Path:

@@ -31,13 +31,14 @@ def unmet_needs(pipeline: Pipeline, candidates: Mapping[str, Sequence[Candidate]
     for stage in pipeline.stages:
         if any(map(_needs_order, candidates[stage.id])):
             by_partition = any(map(_needs_partition_order, candidates[stage.id]))
-            yield from _unordered(pipeline, stage, by_partition=by_partition)
+            if missing := missing_order(pipeline, stage, by_partition=by_partition):
+                yield f"stage {stage.id!r} waits: {missing}"
         if any(map(_needs_stable_offsets, candidates[stage.id])):
             yield from _unstable(pipeline, stage, candidates)
 
 
-def _unordered(pipeline: Pipeline, stage: Stage, *, by_partition: bool) -> Iterator[str]:
-    """Check the edges downstream of a source, or upstream of any other stage."""
+def missing_order(pipeline: Pipeline, stage: Stage, *, by_partition: bool) -> str:
+    """Describe any unordered edges downstream of a source, or upstream of another stage."""
     graph = Graph.of(pipeline)
     reach = graph.descendants if stage.kind is ServiceKind.SOURCE else graph.ancestors
     way = {stage.id, *reach([stage.id])}
@@ -47,12 +48,13 @@ def _unordered(pipeline: Pipeline, stage: Stage, *, by_partition: bool) -> Itera
         for edge in pipeline.edges
         if edge.order not in enough and edge.from_stage in way and edge.to_stage in way
     ]
-    if unordered:
-        settings = " or ".join(f"`order: {order.value}`" for order in enough)
-        yield (
-            f"stage {stage.id!r} waits: it needs the records of each {enough[0].value} in order."
-            f" Set {settings} under `edges` for {', '.join(unordered)}"
-        )
+    if not unordered:
+        return ""
+    settings = " or ".join(f"`order: {order.value}`" for order in enough)
+    return (
+        f"it needs the records of each {enough[0].value} in order."
+        f" Set {settings} under `edges` for {', '.join(unordered)}"
+    )
 
 
 def _unstable(

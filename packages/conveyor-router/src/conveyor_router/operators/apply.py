@@ -304,6 +304,11 @@ def _judge_changes(
 ) -> None:
     """Report the data that each pipeline would lose, and reject unconfirmed losses."""
     matcher, duplicates = cache(lambda: Matcher(state)), DuplicatePipelines(state)
+    given = {
+        c.document.key: c.document
+        for c in candidates
+        if isinstance(c.document, model.ServiceDocument)
+    }
     for candidate in candidates:
         document = candidate.document
         if not isinstance(document, model.Pipeline):
@@ -328,6 +333,7 @@ def _judge_changes(
             )
             candidate.answer.effects.extend(effect_messages(change.effects))
             candidate.problems.extend(change.problems())
+            candidate.problems.extend(change.lost_order(given))
             candidate.problems.extend(check_new_policies(state, recorded, document))
             candidate.problems.extend(_unconfirmed(change, document, request.allow_reset))
             if not _is_set_back(request, recorded, document) and (
