@@ -45,6 +45,8 @@ def messages(row, its_headers, **settings):
         (["text", "text[]"], r'{a,"b,\"c","NULL",""}', ["a", 'b,"c', "NULL", ""], "array"),
         (["json"], "a", '"a"', "Json"),
         (["binary"], "AP8=", "AP8=", "bytes"),
+        (["date", "date", "mysql"], "2024-00-00", None, "Date"),
+        (["timestamp", "datetime", "mysql"], "0000-00-00 00:00:00", None, "Timestamp"),
         (["date"], None, None, "Date"),
     ],
 )
@@ -79,6 +81,25 @@ def test_an_update_has_its_old_row_and_marks_an_omitted_value():
     assert payload["before"] == {"id": 1, "v": "old"}
     assert payload["after"] == {"id": 1, "v": "__debezium_unavailable_value"}
     assert (payload["op"], payload["source"]["lsn"], payload["source"]["ts_ms"]) == ("u", 77, 5)
+
+
+@pytest.mark.parametrize(
+    ("native", "expected"),
+    [
+        ("character varying(9)[]", ["__debezium_unavailable_value"]),
+        ("bigint[]", list(b"__debezium_unavailable_value")),
+        ("uuid[]", ["b68a35a7-17ad-35b3-af2a-ae46edb4545a"]),
+    ],
+)
+def test_an_omitted_array_has_debeziums_placeholder(native, expected):
+    ((_, _, value),) = messages({"id": 1}, headers("update", "text", native) | {OMITTED: '["v"]'})
+    assert json.loads(value)["payload"]["after"]["v"] == expected
+
+
+@pytest.mark.parametrize("column", [("decimal(9,2)",), ("text", "real[]")])
+def test_an_omitted_value_without_a_placeholder_is_rejected(column):
+    with pytest.raises(ValueError, match="'v' is omitted; set REPLICA IDENTITY FULL"):
+        messages({"id": 1}, headers("update", *column) | {OMITTED: '["v"]'})
 
 
 @pytest.mark.long

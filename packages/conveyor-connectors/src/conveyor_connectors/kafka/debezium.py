@@ -12,14 +12,23 @@ import msgspec
 
 from conveyor_connectors import change_records as changes
 from conveyor_connectors.column_types import HEADER, parse_types
-from conveyor_connectors.kafka.debezium_types import Schema, form_of, required, schema_of, struct_of
+from conveyor_connectors.kafka.debezium_types import (
+    Schema,
+    form_of,
+    placeholder,
+    required,
+    schema_of,
+    struct_of,
+)
 
 if TYPE_CHECKING:
     from conveyor_connectors.sinks.kafka import DebeziumSettings
 
-UNAVAILABLE = "__debezium_unavailable_value"
 _OPERATIONS = {"snapshot": "r", "insert": "c", "update": "u", "delete": "d", "truncate": "t"}
 _JSON_TYPES = {bool: "boolean", int: "integer", float: "float", dict: "json", list: "json"}
+_DATED = ("date", "timestamp", "timestamptz")
+_ZERO_DATE = re.compile(r'"(0000|\d{4}-00|\d{4}-\d\d-00)')
+"""MySQL allows a zero year, month or day."""
 _TEXT, _LONG = schema_of("string"), schema_of("int64")
 _SOURCE = dict.fromkeys(("version", "connector", "name", "snapshot", "db", "table"), _TEXT)
 _POSITIONS = {
@@ -124,11 +133,13 @@ class _Table:
         for name, (schema, convert) in self._forms.items():
             kind, text = self._types[name], bytes(fields.get(name, b"null")).decode()
             if name in omitted and name not in fields:
-                if kind != "binary" and schema["type"] != "string":
+                row[name] = placeholder(schema)
+                if row[name] is None:
                     raise ValueError(f"column {name!r} is omitted; set REPLICA IDENTITY FULL")
-                row[name] = UNAVAILABLE.encode() if kind == "binary" else UNAVAILABLE
             elif text == "null":
                 row[name] = text if name in json_nulls else None
+            elif kind in _DATED and _ZERO_DATE.match(text):
+                row[name] = None
             elif convert is None:
                 row[name] = fields[name]
             else:

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import base64
+import hashlib
 import re
 from collections.abc import Callable
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from fractions import Fraction
 from typing import Any, NamedTuple
+from uuid import UUID
 
 from conveyor_connectors.sql.schema import Column, column_of
 
 Schema = dict[str, Any]
 
+_UNAVAILABLE = b"__debezium_unavailable_value"
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _INFINITIES = {"infinity": 9223372036825200000, "-infinity": -9223372036832400000}
 _EXPONENT_MAX = 200_000
@@ -70,6 +73,23 @@ def form_of(portable: str, native: str, dialect: str, decimals: str) -> Form:
         schema = {"type": "array", "items": item[0], "optional": True}
         return Form(schema, lambda text: _items(text, item[1]))
     return _PLAIN[kind]
+
+
+def placeholder(schema: Schema) -> object:
+    """Return what Debezium writes for an unchanged TOAST value, or None if a type has nothing."""
+    match schema:
+        case {"type": "string"}:
+            return _UNAVAILABLE.decode()
+        case {"type": "bytes"} if "name" not in schema:
+            return _UNAVAILABLE
+        case {"items": {"name": "io.debezium.data.Uuid"}}:
+            digest = hashlib.md5(_UNAVAILABLE, usedforsecurity=False).digest()
+            return [UUID(bytes=digest, version=3)]
+        case {"items": {"type": "string"}}:
+            return [_UNAVAILABLE.decode()]
+        case {"items": {"type": "int32" | "int64"}}:
+            return list(_UNAVAILABLE)
+    return None
 
 
 def _items(literal: str, convert: Callable[[str], object]) -> list[object]:
