@@ -202,3 +202,24 @@ def test_large_merges_and_compactions_keep_one_row_per_key(apply, tmp_path, monk
     for number in (1, 2):
         apply(*(change("update", number, {"id": key, "a": str(number)}) for key in keys))
     assert rows_in(tmp_path / "t") == [(key, "2") for key in keys]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("deletes", ["hard", "soft"])
+def test_rows_move_between_partitions_with_awkward_names(apply, tmp_path, deletes):
+    names, write = ["a b", "50%/é", None], partial(apply, partitionBy=["a"], deletes=deletes)
+    write(*(change("insert", 1, {"id": n, "a": a, "y--1": "x"}) for n, a in enumerate(names)))
+    write(*(change("update", 2, {"id": n, "a": names[n - 1]}) for n in range(3)))
+    write(change("delete", 3, {"id": 0}), change("update", 3, {"id": 1, "y--1": "y"}))
+    live = [(*row[:2], row[-1]) for row in rows_in(tmp_path / "t") if row[2] is not True]
+    assert live == [(1, "a b", "y"), (2, "50%/é", "x")]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("before", "after"), [("decimal(9,0)", "text"), ("binary", "text"), ("text", "binary")]
+)
+def test_records_wait_if_a_new_source_type_would_be_converted(apply, before, after):
+    apply(change("schema", 1, {}, types=TYPES | {"a": before}))
+    with pytest.raises(Waiting, match=f"column 'a' is .* but {after} in the source"):
+        apply(change("insert", 2, {"id": 1, "a": "0007"}, types=TYPES | {"a": after}))

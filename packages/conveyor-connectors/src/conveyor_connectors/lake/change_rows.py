@@ -124,6 +124,17 @@ def _new_field(name: str, change: Change) -> pa.Field | None:
     return field.with_metadata({_BACKFILL: f"={json.dumps(value)}"})
 
 
+def altered_column(fields: Sequence[pa.Field], changes: Sequence[Change]) -> str:
+    """Describe a column that would silently convert values, such as the text `007` to 7."""
+    stored = {one.name.lower(): one.type for one in fields}
+    for name, kind in sorted({pair for one in changes for pair in one.types.items()}):
+        held = stored.get(name.lower(), pa.null())
+        parses_text = pa.types.is_decimal(held) or held == pa.binary()
+        if (kind == "text" and parses_text) or (kind == "binary" and held == pa.string()):
+            return f"column {name!r} is {held}, but {kind} in the source"
+    return ""
+
+
 def backfills(fields: Sequence[pa.Field]) -> dict[str, object]:
     """Return by column the value of the rows that are older than the column."""
     found = {one.name: (one.metadata or {}).get(_BACKFILL) for one in fields}

@@ -18,6 +18,7 @@ from conveyor_connectors.lake.change_rows import (
     DELETED,
     VERSION,
     Change,
+    altered_column,
     backfills,
     folded,
     with_source_columns,
@@ -95,6 +96,8 @@ class ChangeTable(CheckedDelta):
             problem = f"{sources[0]} has no primary key; set `key`"
         elif DELETED in stored.names and config.deletes == "hard":
             problem = f"it has the column {DELETED}; set `deletes: soft`"
+        elif altered := altered_column(list(fields.values()), changes):
+            problem = f"{altered}; rewrite the table with that type, or cast with connector/map"
         else:
             return list(fields.values())
         raise Busy(f"cannot apply changes to {config.path}: {problem}", after=RETRY_S)
