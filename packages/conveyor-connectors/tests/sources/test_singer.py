@@ -122,6 +122,21 @@ def test_a_record_has_its_digits_key_and_types():
     assert found.headers["conveyor-columns"] == '{"id":"integer","n":"decimal","at":"timestamptz"}'
 
 
+def test_a_byte_order_mark_does_not_hide_the_first_schema():
+    messages = Messages("tap")
+    schema = '{"type": "SCHEMA", "stream": "s", "key_properties": ["id"]}'
+    assert messages.parse(schema.encode("utf-8-sig")) is None
+    assert messages.parse(record({"id": 7}).encode()).key == b"7"
+
+
+def test_a_number_that_a_float_would_round_causes_one_warning(caplog):
+    messages, schema = Messages("tap"), {"properties": {"n": {"type": "number"}}}
+    messages.parse(json.dumps({"type": "SCHEMA", "stream": "s", "schema": schema}).encode())
+    for number, warnings in [(0.1 + 0.2, 0), ("x" * 20, 0), (2**53 + 1, 1), (2**53 + 3, 1)]:
+        assert isinstance(messages.parse(record({"n": number}).encode()), Record)
+        assert caplog.text.count("field 'n' of stream s has more digits") == warnings
+
+
 WORDS = st.sampled_from(["type", "properties", "anyOf", "format", "string", "number"])
 VALUES = st.recursive(
     st.none() | WORDS, lambda one: st.lists(one) | st.dictionaries(WORDS, one), max_leaves=6

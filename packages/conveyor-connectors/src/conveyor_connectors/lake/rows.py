@@ -14,9 +14,18 @@ import msgspec
 from conveyor_connectors.column_types import HEADER, parse_types
 from conveyor_sdk.wire import record_pb2
 
+
+def _float(value: Any) -> float:
+    """Reject an integer that would be rounded, because two keys could become one."""
+    number = float(value)
+    if type(value) is int and number != value:
+        raise ValueError
+    return number
+
+
 _CONVERSIONS: dict[str, Callable[[Any], object]] = {
     "decimal": lambda value: Decimal(str(value)),
-    "float": float,
+    "float": _float,
     "date": date.fromisoformat,
     "timestamp": datetime.fromisoformat,
     "timestamptz": datetime.fromisoformat,

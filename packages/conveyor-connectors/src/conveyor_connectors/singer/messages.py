@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import logging
+from codecs import BOM_UTF8
+from decimal import Decimal
 from typing import Any, NamedTuple
 
 import msgspec
@@ -11,6 +14,7 @@ from conveyor_connectors.column_types import HEADER, format_types
 from conveyor_sdk import Record, Reject, Unreadable
 
 STREAMS_MAX = 10_000
+_FLOAT_DIGITS = 15
 _TYPES = {"string": "text", "integer": "integer", "number": "float", "boolean": "boolean"}
 _FORMATS = {"date-time": "timestamptz", "date": "date", "singer.decimal": "decimal"}
 
@@ -30,6 +34,7 @@ class _Message(msgspec.Struct):
     key_properties: list[str] | str | None = None
 
 
+_log = logging.getLogger("conveyor_connectors.singer")
 _decode = msgspec.json.Decoder(_Message).decode
 _fields = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
@@ -41,6 +46,8 @@ class Messages:
         self._tap, self._lines = tap, 0
         self._streams: dict[str, tuple[list[str], dict[str, str]]] = {}
         """The key fields and the headers of each stream."""
+        self._floats: dict[str, list[str]] = {}
+        """The float fields of each stream that have not caused a warning."""
 
     def parse(self, line: bytes) -> Record[bytes] | Unreadable | State | None:
         """Return what a line contains, or None if there is nothing to emit.
@@ -50,8 +57,8 @@ class Messages:
         """
         self._lines += 1
         try:
-            return None if line.isspace() else self._item(_decode(line))
-        except (ValueError, RecursionError) as error:
+            return None if line.isspace() else self._item(_decode(line.removeprefix(BOM_UTF8)))
+        except (ValueError, ArithmeticError, RecursionError) as error:
             reason = f"line {self._lines} from {self._tap} is not a valid Singer message: {error}"
             return Unreadable(line.rstrip(b"\r\n"), reason)
 
@@ -60,6 +67,7 @@ class Messages:
             case "RECORD":
                 names, headers = self._streams.get(message.stream) or ([], {TABLE: message.stream})
                 fields = _fields(message.record)
+                self._warn_of_rounding(message.stream, fields)
                 values = [msgspec.json.decode(fields.get(name, b"null")) for name in names]
                 key = record_key(values) if values else b""
                 return Record(bytes(message.record), key=key, headers=headers)
@@ -79,11 +87,28 @@ class Messages:
                 raise ValueError(f"unknown type {message.type!r:.60}")
         return None
 
+    def _warn_of_rounding(self, stream: str, fields: dict[str, msgspec.Raw]) -> None:
+        """Database taps often declare a decimal column as a plain `number`."""
+        for name in tuple(self._floats.get(stream, ())):
+            if len(raw := fields.get(name, b"")) <= _FLOAT_DIGITS:
+                continue
+            text = bytes(raw).decode()
+            if text[-1].isdigit() and Decimal(repr(float(text))) != Decimal(text):
+                self._floats[stream].remove(name)
+                _log.warning(
+                    "%s: field %r of stream %s has more digits than a float column keeps; give it "
+                    "a decimal column, or cast it with connector/map",
+                    self._tap,
+                    name,
+                    stream,
+                )
+
     def _describe(self, message: _Message) -> None:
         properties = (message.schema or {}).get("properties", {})
         if not isinstance(properties, dict):
             raise ValueError("the schema's properties are not an object")
         types = {name: kind for name, one in properties.items() if (kind := _column_type(one))}
+        self._floats[message.stream] = [name for name, kind in types.items() if kind == "float"]
         key = message.key_properties or []
         headers = {TABLE: message.stream, HEADER: format_types(types)}
         self._streams[message.stream] = [key] if isinstance(key, str) else key, headers
