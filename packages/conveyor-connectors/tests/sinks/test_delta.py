@@ -3,8 +3,10 @@ import pytest
 from deltalake import DeltaTable, QueryBuilder
 from pydantic import ValidationError
 
+from conveyor_connectors.change_records import VERSION, SourceTable, version
 from conveyor_connectors.sinks.delta import DeltaSink
 from conveyor_connectors.testing import SinkConformance, write_sink
+from conveyor_sdk import Record
 
 
 def rows_in(path, options=None):
@@ -25,6 +27,18 @@ class TestDeltaSink(SinkConformance):
         return rows_in(place.directory / "table")
 
 
+class TestDeltaChangeSink(TestDeltaSink):
+    promises = ("idempotent", "needs_order", "paths")
+
+    def create(self, place):
+        return {"path": str(place.directory), "mode": "changes"}
+
+    def headers(self, offset):
+        source = SourceTable("postgres", "shop", "public", "table", ("id",))
+        types = {"id": "integer", "name": "text"}
+        return source.headers(types)["update"] | {VERSION: version(1, offset)}
+
+
 def test_a_merge_keeps_the_last_row_of_each_key_once(tmp_path):
     config = {"path": str(tmp_path / "table"), "mode": "merge", "key": "Order no"}
     first = [{"Order no": 1, "n": 1}, {"Order no": 2, "n": 2}, {"Order no": 1, "n": 3}, {"n": 4}]
@@ -35,6 +49,15 @@ def test_a_merge_keeps_the_last_row_of_each_key_once(tmp_path):
     write_sink(DeltaSink, config, tmp_path, first[:3])  # A redelivery must not restore old rows.
     rows = sorted(tuple(row.values()) for row in rows_in(tmp_path / "table"))
     assert rows == [(1, 3, None), (2, 5, "a"), (3, 6, "b")]
+
+
+def test_a_wide_key_that_is_declared_a_float_does_not_replace_its_neighbor(tmp_path):
+    config = {"path": str(tmp_path / "table"), "mode": "merge", "key": "id"}
+    headers = {"conveyor-columns": '{"id":"float"}'}
+    records = [Record({"id": 2**53 + n, "n": n}, headers=headers) for n in (0, 1)]
+    (letter,) = write_sink(DeltaSink, config, tmp_path, records).dead_letters
+    assert "column 'id': 9007199254740993 is not a float" in letter.reason
+    assert rows_in(tmp_path / "table") == [{"id": 2**53, "n": 0}]
 
 
 @pytest.mark.parametrize("rest", ["t?&endpoint=http://127.0.0.1:9", "%2e%2e/t", ".\t./t", ".. "])

@@ -3,6 +3,7 @@ from dataclasses import replace
 
 import pytest
 
+from conveyor_connectors.change_records import VERSION, SourceTable, version
 from conveyor_connectors.sinks.duckdb import DuckdbSink
 from conveyor_connectors.sinks.mysql import MysqlSink
 from conveyor_connectors.sinks.postgres import PostgresSink
@@ -77,6 +78,17 @@ class SinkTests(Sql, SinkConformance):
         return self.retried(lambda: db.sql(listing) and db.sql(f"SELECT * FROM {place.name}"))
 
 
+@pytest.mark.long
+class ChangeSinkTests(SinkTests):
+    def create(self, place):
+        return self.config(place, mode="changes")
+
+    def headers(self, offset):
+        source = SourceTable("postgres", "shop", "public", "t", ("id",))
+        types = {"id": "integer", "name": "text"}
+        return source.headers(types)["update"] | {VERSION: version(1, offset)}
+
+
 class SourceTests(Sql, SourceConformance):
     def create(self, place):
         self.db(place).sql(f"CREATE TABLE {place.name} (id BIGINT PRIMARY KEY, name TEXT)")
@@ -128,6 +140,24 @@ class TestMysqlSink(SinkTests):
 @pytest.mark.servers
 class TestMysqlAppendingSink(SinkTests):
     connector, promises = MysqlSink, (*SINK, "addresses")
+
+
+class TestSqliteChangeSink(ChangeSinkTests):
+    connector, promises = SqliteSink, (*SINK, "needs_order", "paths")
+
+
+class TestDuckdbChangeSink(ChangeSinkTests):
+    connector, promises = DuckdbSink, (*SINK, "needs_order", "paths")
+
+
+@pytest.mark.servers
+class TestPostgresChangeSink(ChangeSinkTests):
+    connector, promises = PostgresSink, (*SINK, "needs_order", "addresses")
+
+
+@pytest.mark.servers
+class TestMysqlChangeSink(ChangeSinkTests):
+    connector, promises = MysqlSink, (*SINK, "needs_order", "addresses", "secrets")
 
 
 class TestSqliteSource(SourceTests):

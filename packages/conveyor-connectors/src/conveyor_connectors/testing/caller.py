@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
@@ -81,6 +81,11 @@ class Delivery:
         record.type = END_OF_INPUT
         record.event_time.FromMicroseconds(HIGHEST_WATERMARK_US)
         return delivery
+
+    def add_headers(self, headers: Callable[[int], Mapping[str, str]]) -> None:
+        """Give each record the headers for its offset."""
+        for one in self._pending:
+            one.record.headers.update(headers(one.offset))
 
     def run(self) -> Result:
         """Call the service until every record is acknowledged.

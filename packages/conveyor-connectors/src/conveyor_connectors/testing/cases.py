@@ -98,6 +98,10 @@ class PushCase(Case):
 class SinkCase(Case):
     """A sink."""
 
+    def headers(self, offset: int) -> dict[str, str]:
+        """Return the headers of the record at an offset, for a sink that requires some."""
+        return {}
+
     def read(self, place: Place) -> Sequence[Row | bytes]:
         """Return all rows of the destination with all their columns, or none if it does not exist.
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import subprocess
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 from functools import cached_property
 from typing import Any
 
@@ -31,6 +31,9 @@ class RunningStage:
     """One instance of a stage, as `Sidecar.start` returns it.
 
     Its methods raise `Waiting` if a sidecar would retry, and `Stopped` if it would not.
+
+    Attributes:
+        headers: Returns the headers to add to the written record at an offset.
     """
 
     def __init__(
@@ -45,6 +48,7 @@ class RunningStage:
         self._ingress, self._reasons = ingress, reasons
         self._readers: list[Reader] = []
         self._is_running = True
+        self.headers: Callable[[int], Mapping[str, str]] = lambda _: {}
         self._channel = background.run(self._connect(), "a channel")
 
     async def _connect(self) -> grpc.aio.Channel:
@@ -116,7 +120,9 @@ class RunningStage:
 
     def delivery(self, items: Iterable[Any], *, first: int = 0) -> Delivery:
         """Like `write`, but the result's `run` sends the items and can resume after `Waiting`."""
-        return Delivery(self._link, items, first)
+        delivery = Delivery(self._link, items, first)
+        delivery.add_headers(self.headers)
+        return delivery
 
     def end(self) -> Result:
         """Announce the end of the input, if the service wants that, and return its last outputs."""

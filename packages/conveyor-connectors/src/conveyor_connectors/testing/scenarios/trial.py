@@ -10,7 +10,7 @@ from typing import Any, Self, TypeVar
 
 from conveyor_connectors.policy import Policy
 from conveyor_connectors.testing.background import wait_until
-from conveyor_connectors.testing.cases import Case, Row
+from conveyor_connectors.testing.cases import Case, Row, SinkCase
 from conveyor_connectors.testing.place import Place
 from conveyor_connectors.testing.results import Waiting
 from conveyor_connectors.testing.running_stage import RunningStage
@@ -81,9 +81,12 @@ class Trial:
         """Start the stage of a place, with the state that it had before."""
         place = place or self.place
         config = place.config if config is None else config
-        return self.sidecar.start(
+        stage = self.sidecar.start(
             self.case.connector, config, name=place.stage, process=process, policy=policy
         )
+        if isinstance(self.case, SinkCase):
+            stage.headers = self.case.headers
+        return stage
 
     def promises(self, promise: str) -> bool:
         """Return whether the test class declares a promise."""
