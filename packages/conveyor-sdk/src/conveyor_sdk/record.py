@@ -142,10 +142,11 @@ def records_of(
     return list(map(Record, values))
 
 
-def _assembled(value: object, fields: Fields) -> Record[object]:
-    """Build a `Record` from metadata that its sender has validated."""
-    record: Record[object] = object.__new__(Record)
-    native.record_slots.fill(record, value, *fields, "")
+def assembled(value: T, fields: Fields) -> Record[T]:
+    """Build a `Record` from metadata that is known to be valid."""
+    record: Record[T] = object.__new__(Record)
+    key, kind, headers, event_time = fields
+    native.record_slots.fill(record, value, key, kind, headers, event_time, "")
     return record
 
 
@@ -158,12 +159,12 @@ def record_of(payload: bytes, others: bytes, codec: Codec) -> Record[object]:
     if not others:
         return Record(codec(payload))
     if native.COMPILED and (fields := native.record_fields.parsed([others])):
-        return _assembled(codec(payload), fields[0])
+        return assembled(codec(payload), fields[0])
     message = record_pb2.Record.FromString(others)
     value = codec(payload)
     headers = dict(message.headers) if message.headers else {}
     event_time = _moment(message.event_time) if message.HasField("event_time") else None
-    return _assembled(value, (message.key, message.type, headers, event_time))
+    return assembled(value, (message.key, message.type, headers, event_time))
 
 
 def _metadata(record: Record[Any]) -> record_pb2.Record:

@@ -134,6 +134,24 @@ def test_damaged_fields_are_parsed_as_by_protobuf() -> None:
             assert not is_valid or (moment is None) == (expected.event_time is None)
 
 
+def test_one_header_is_read_as_by_protobuf() -> None:
+    chance, read = random.Random(6), native.record_fields.header_values
+    others = [other_fields(Record(b"", *metadata(chance))) for _ in range(300)]
+    others += [one + chance.choice(others) for one in others]  # The last entry of a name wins.
+    for name in TEXTS:
+        expected = [record_pb2.Record.FromString(one).headers[name] for one in others]
+        assert read(others, name.encode()) == expected
+    for data in map(bytearray, filter(None, others)):
+        data[chance.randrange(len(data))] = chance.getrandbits(8)
+        found, record = (
+            read([bytes(data)], b"a"),
+            outcome(record_pb2.Record.FromString, bytes(data)),
+        )
+        if isinstance(record, record_pb2.Record):
+            assert found in (None, [record.headers["a"]])
+    assert read([record_pb2.Record(table={}).SerializeToString()], b"a") is None
+
+
 def test_the_records_of_a_call_share_no_headers() -> None:
     chance = random.Random(5)
     others = [other_fields(Record(b"", *metadata(chance))) for _ in range(200)]

@@ -9,7 +9,8 @@ cdef Py_ssize_t _TIME_BYTES_MAX, _PREFIX_BYTES_MAX
 cdef object _EPOCH, datetime, timedelta
 
 @cython.locals(
-    middle=bytes, size=Py_ssize_t, out=bytearray, at=Py_ssize_t, days=int64_t, seconds=int64_t, micros=int64_t
+    texts=list, kind_text=bytes, first=bytes, second=bytes, place=Py_ssize_t,
+    size=Py_ssize_t, out=bytearray, at=Py_ssize_t, days=int64_t, seconds=int64_t, micros=int64_t
 )
 cpdef bytes serialized(key, kind, headers, event_time)
 @cython.locals(
@@ -19,11 +20,22 @@ cpdef bytes serialized(key, kind, headers, event_time)
 cpdef list parsed(list others)
 @cython.locals(at=Py_ssize_t, end=Py_ssize_t, stop=Py_ssize_t, tag=int, micros=int64_t)
 cpdef moment(bytes data)
+@cython.locals(
+    found=list, data=bytes, last=bytes, at=Py_ssize_t, end=Py_ssize_t, stop=Py_ssize_t, tag=int,
+    middle=Py_ssize_t, text_at=Py_ssize_t, text_end=Py_ssize_t
+)
+cpdef list header_values(list others, bytes name)
 
-@cython.locals(parts=list, entry=bytes)
-cdef bytes _texts(str kind, dict headers)
-@cython.locals(out=bytearray)
-cdef bytes _field(int tag, bytes content)
+@cython.locals(place=Py_ssize_t, difference=cython.uchar)
+cdef bint _equals(
+    const unsigned char* data, Py_ssize_t at, Py_ssize_t end, const unsigned char* other, Py_ssize_t size
+) noexcept nogil
+cdef bytes _utf8(str text)
+cdef Py_ssize_t _put_header(unsigned char* out, Py_ssize_t at, bytes name, bytes text) except -1
+@cython.locals(total=Py_ssize_t)
+cdef Py_ssize_t _field_size(Py_ssize_t size) noexcept nogil
+@cython.locals(middle=Py_ssize_t)
+cdef Py_ssize_t _header_middle(const unsigned char* data, Py_ssize_t at, Py_ssize_t end) noexcept nogil
 cdef Py_ssize_t _put_field(
     unsigned char* out, Py_ssize_t at, int tag, const unsigned char* content, Py_ssize_t size
 ) noexcept nogil

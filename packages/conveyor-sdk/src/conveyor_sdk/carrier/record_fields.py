@@ -31,14 +31,25 @@ def serialized(key: Any, kind: Any, headers: Any, event_time: Any) -> bytes | No
     """Return the fields of a `Record` message that has this metadata."""
     if type(key) is not bytes or type(kind) is not str or type(headers) is not dict:
         return None
+    texts = []
     try:
-        middle = _texts(kind, headers) if kind or headers else b""
-    except (TypeError, UnicodeError):
+        kind_text = _utf8(kind)
+        size = 2 * _PREFIX_BYTES_MAX + len(key) + len(kind_text) + _TIME_BYTES_MAX
+        for name, text in headers.items():
+            if type(name) is not str or type(text) is not str:
+                return None
+            first, second = _utf8(name), _utf8(text)
+            texts.append(first)
+            texts.append(second)
+            size += 3 * _PREFIX_BYTES_MAX + len(first) + len(second)
+    except UnicodeError:
         return None
-    size = len(middle)
-    out = bytearray(_PREFIX_BYTES_MAX + len(key) + size + _TIME_BYTES_MAX)
+    out = bytearray(size)
     at = _put_field(out, 0, _KEY, key, len(key)) if key else 0
-    at = _put_bytes(out, at, middle, size)
+    if kind_text:
+        at = _put_field(out, at, _TYPE, kind_text, len(kind_text))
+    for place in range(0, len(texts), 2):
+        at = _put_header(out, at, texts[place], texts[place + 1])
     if event_time is not None:
         if type(event_time) is not datetime:
             return None
@@ -117,20 +128,66 @@ def moment(data: bytes) -> int | None:
     return None if micros < 0 else micros - _BEFORE_EPOCH_S * 1_000_000
 
 
-def _texts(kind: str, headers: dict[Any, Any]) -> bytes:
-    """Serialize the type and the headers."""
-    parts = [_field(_TYPE, kind.encode())] if kind else []
-    for name, text in headers.items():
-        if type(name) is not str or type(text) is not str:
-            raise TypeError("a header is not a string")
-        entry = _field(_HEADER_NAME, name.encode()) + _field(_HEADER_TEXT, text.encode())
-        parts.append(_field(_HEADER, entry))
-    return b"".join(parts)
+def header_values(others: list[bytes], name: bytes) -> list[str] | None:
+    """Return one header of each record, or an empty string where it is missing.
+
+    The contents of the other fields are not validated.
+    """
+    found = []
+    last, text = b"", ""
+    for data in others:
+        at = text_at = text_end = 0
+        end = len(data)
+        while at < end:
+            stop = _end(data, at + 1, end)
+            tag = data[at]
+            if not stop or tag not in (_KEY, _TYPE, _HEADER, _EVENT_TIME):
+                return None
+            if tag == _HEADER:
+                at = _start(data, at + 1)
+                middle = _header_middle(data, at, stop)
+                if not middle:
+                    return None
+                if _equals(data, _start(data, at + 1), middle, name, len(name)):
+                    text_at, text_end = _start(data, middle + 1), stop
+            at = stop
+        if not _equals(data, text_at, text_end, last, len(last)):
+            last = _part(data, text_at, text_end)
+            try:
+                text = last.decode()
+            except UnicodeError:
+                return None
+        found.append(text)
+    return found
 
 
-def _field(tag: int, content: bytes) -> bytes:
-    out = bytearray(_PREFIX_BYTES_MAX + len(content))
-    return _written(out, _put_field(out, 0, tag, content, len(content)))
+def _equals(data: bytes, at: int, end: int, other: bytes, size: int) -> bool:
+    if end - at != size:
+        return False
+    difference = 0
+    for place in range(size):
+        difference |= data[at + place] ^ other[place]
+    return difference == 0
+
+
+def _utf8(text: str) -> bytes:
+    return text.encode()
+
+
+def _put_header(out: bytearray, at: int, name: bytes, text: bytes) -> int:
+    out[at] = _HEADER
+    at = _put_number(out, at + 1, _field_size(len(name)) + _field_size(len(text)))
+    at = _put_field(out, at, _HEADER_NAME, name, len(name))
+    return _put_field(out, at, _HEADER_TEXT, text, len(text))
+
+
+def _field_size(size: int) -> int:
+    """Return the size of a field, including its tag and length."""
+    total = size + 2
+    while size > 0x7F:
+        size >>= 7
+        total += 1
+    return total
 
 
 def _put_field(out: bytearray, at: int, tag: int, content: bytes, size: int) -> int:
@@ -172,14 +229,20 @@ def _written(out: bytearray, end: int) -> bytes:
 
 def _add_header(headers: dict[str, str], data: bytes, at: int, end: int) -> bool:
     """Add the header entry between `at` and `end`. Return whether it is a name and a value."""
-    middle = _end(data, at + 1, end)
-    if not middle or _end(data, middle + 1, end) != end:
-        return False
-    if data[at] != _HEADER_NAME or data[middle] != _HEADER_TEXT:
+    middle = _header_middle(data, at, end)
+    if not middle:
         return False
     name = _part(data, _start(data, at + 1), middle).decode()
     headers[name] = _part(data, _start(data, middle + 1), end).decode()
     return True
+
+
+def _header_middle(data: bytes, at: int, end: int) -> int:
+    """Return the end of a header entry's name, or 0 unless the entry is a name and a value."""
+    middle = _end(data, at + 1, end)
+    if not middle or _end(data, middle + 1, end) != end:
+        return 0
+    return middle if data[at] == _HEADER_NAME and data[middle] == _HEADER_TEXT else 0
 
 
 def _micros(data: bytes, at: int, end: int) -> int:

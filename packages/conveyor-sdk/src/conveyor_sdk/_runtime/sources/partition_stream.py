@@ -353,7 +353,8 @@ class PartitionStream:
                 return False
             raise TypeError(f"a source must yield (value, position) pairs, not {depicted(item)}")
         value, position = item
-        if type(value) in _EVENTS or holds_table(value):
+        is_encoded = type(value) is Record and type(value.value) is bytes
+        if not is_encoded and (type(value) in _EVENTS or holds_table(value)):
             return False
         run, source = self._run, self._source
         mark = self._last_mark = self._mark(position)
