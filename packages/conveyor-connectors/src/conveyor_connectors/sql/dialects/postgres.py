@@ -9,6 +9,7 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import lru_cache
 from typing import IO, Any, ClassVar
 
 import msgspec
@@ -274,7 +275,7 @@ class PostgresSession(Session):
             fields[f"c{place}"] = "text" if column.kind == "json" else column.declared
             selected.append(f"c{place}::{column.declared} AS {self.quote(name)}")
             lists.append(values)
-        rows = [dict(zip(fields, row, strict=True)) for row in zip(*lists, strict=True)]
+        rows = list(map(_row_class(tuple(fields)), *lists))
         staged = (
             f"WITH {STAGING} AS (SELECT {', '.join(selected)} FROM json_to_recordset(\0)"
             f" AS r ({', '.join(map(' '.join, fields.items()))}))"
@@ -306,6 +307,12 @@ class PostgresSession(Session):
     def is_settled(self, column: Column, sql: str, seconds: float) -> str:
         """See `Session`."""
         return f"{sql} <= (now() - INTERVAL '{seconds:f} seconds')::{column.kind}"
+
+
+@lru_cache(maxsize=256)
+def _row_class(names: tuple[str, ...]) -> type[msgspec.Struct]:
+    """Return a class that is encoded as a JSON object, and is faster to build than a dictionary."""
+    return msgspec.defstruct("Row", names, gc=False)
 
 
 def _column(row: Sequence[Any]) -> Column:

@@ -5,12 +5,13 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from itertools import filterfalse
 
 import msgspec
 import numpy as np
 import pyarrow as pa
 
-from conveyor_connectors.batch_sinks import json_records
+from conveyor_connectors.batch_sinks import header_values, json_payloads
 from conveyor_connectors.change_records import (
     JSON_NULLS,
     OPERATION,
@@ -48,9 +49,10 @@ class Run:
         kind: `snapshot`, `truncate`, `schema`, or `stream` for the other operations.
         source: The source table.
         types: The portable types of its columns.
+        first: The metadata of the first record.
         indexes: The rows' indexes in the batch.
         versions: The version of each record.
-        records: The metadata of each record.
+        json_nulls: The header `JSON_NULLS` of the records that have it, by index in the run.
         payloads: The JSON of each record.
         deletes: The key of each record that is a delete, by its index in the run.
         table: The rows, if the run is a single record with an Arrow table.
@@ -59,9 +61,10 @@ class Run:
     kind: str
     source: SourceTable
     types: dict[str, str]
+    first: record_pb2.Record
     indexes: list[int] = field(default_factory=list)
     versions: list[str] = field(default_factory=list)
-    records: list[record_pb2.Record] = field(default_factory=list)
+    json_nulls: dict[int, str] = field(default_factory=dict)
     payloads: list[bytes] = field(default_factory=list)
     deletes: dict[int, bytes] = field(default_factory=dict)
     table: pa.Table | None = None
@@ -74,7 +77,7 @@ class Run:
         elif self.table is not None:
             rows = table_rows(self.table)
             own[VERSION_COLUMN] = pa.repeat(self.versions[0], rows.count)
-            if self.records[0].headers[OPERATION] == "delete":
+            if self.first.headers[OPERATION] == "delete":
                 rows.deletes = set(range(rows.count))
         else:
             rows = parsed_rows(self.payloads, self.deletes, keys)
@@ -94,18 +97,18 @@ class Run:
         value = self.source.backfill.get(name)
         is_json = self.types[name] == "json" and "[" not in self.source.native.get(name, "")
         if is_json and name in self.source.backfill:
-            return _raw_fields(_raw_fields(self.records[0].headers[SOURCE])["backfill"])[name]
+            return _raw_fields(_raw_fields(self.first.headers[SOURCE])["backfill"])[name]
         return value
 
     def _restore_json(self, rows: Rows) -> None:
         """Restore what parsing has lost: JSON's own null, and the text of a `json` column."""
         names = [name for name in rows.fields if self.types.get(name) == "json"]
         exact = [name for name in names if self.source.native.get(name) in ("json", "longtext")]
-        for at, record in enumerate(self.records if names else ()):
+        for at, payload in enumerate(self.payloads if names else ()):
             if at in rows.faults or at in rows.deletes:
                 continue
-            texts = _raw_fields(self.payloads[at]) if exact else {}
-            nulls = parse_names(record.headers.get(JSON_NULLS, "[]"))
+            texts = _raw_fields(payload) if exact else {}
+            nulls = parse_names(self.json_nulls.get(at, "[]"))
             for name in names:
                 values = rows.fields[name]
                 if values[at] is None and name in nulls:
@@ -121,31 +124,32 @@ def runs_of(batch: Batch) -> list[Run]:
         Partial: These records are not change records.
         Reject: A table is not a change record.
     """
-    if (found := json_records(batch)) is None:
+    if (payloads := json_payloads(batch)) is None:
         return [_table_run(batch, place) for place in batch.inputs]
     runs: list[Run] = []
-    open_runs: dict[tuple[str, str, str], Run] = {}
-    latest: dict[tuple[str, str], tuple[str, str, str]] = {}
+    open_runs: dict[object, Run] = {}
+    latest: dict[tuple[str, str], object] = {}
     faults = {}
-    for index, (payload, record) in enumerate(zip(*found, strict=True)):
-        headers = record.headers  # Indexing is faster than `get`, and a missing header is empty.
-        operation, version = headers[OPERATION], headers[VERSION]
-        shape = _KINDS.get(operation, ""), headers[SOURCE], headers[HEADER]
-        if (run := open_runs.get(shape)) is None or not _is_version(version):
+    names = OPERATION, VERSION, SOURCE, HEADER, JSON_NULLS
+    operations, versions, sources, types, nulls = (header_values(batch, one) for one in names)
+    invalid = set(filterfalse(_is_version, set(versions)))
+    for index, shape in enumerate(zip(map(_KINDS.get, operations), sources, types, strict=True)):
+        if (run := open_runs.get(shape)) is None or versions[index] in invalid:
             try:
-                runs.append(run := _new_run(record))
+                runs.append(run := _new_run(batch.records[batch.inputs[index]]))
             except ValueError as error:
                 faults[index] = Reject(str(error))
                 continue
             table = run.source.schema, run.source.name
             open_runs.pop(latest.get(table, shape), None)
             open_runs[shape], latest[table] = run, shape
-        if operation == "delete":
-            run.deletes[len(run.indexes)] = record.key
+        if operations[index] == "delete":
+            run.deletes[len(run.indexes)] = batch.records[batch.inputs[index]].key
+        if nulls[index]:
+            run.json_nulls[len(run.indexes)] = nulls[index]
         run.indexes.append(index)
-        run.versions.append(version)
-        run.records.append(record)
-        run.payloads.append(payload)
+        run.versions.append(versions[index])
+        run.payloads.append(payloads[index])
     if faults:
         raise Partial(faults)
     return sorted(runs, key=lambda one: (one.source.schema, one.source.name))
@@ -155,7 +159,7 @@ def _new_run(record: record_pb2.Record) -> Run:
     header = record.headers.get
     if (kind := _KINDS.get(header(OPERATION, ""))) is None or not _is_version(header(VERSION, "")):
         raise ValueError(_NOT_A_CHANGE)
-    return Run(kind, parse_source(header(SOURCE, "")), parse_types(header(HEADER, "")))
+    return Run(kind, parse_source(header(SOURCE, "")), parse_types(header(HEADER, "")), record)
 
 
 def _table_run(batch: Batch, place: int) -> Run:
@@ -166,5 +170,5 @@ def _table_run(batch: Batch, place: int) -> Run:
         raise (TableRejected if len(batch.inputs) == 1 else Reject)(str(error)) from None
     indexes = np.flatnonzero(batch.places == place)
     run.table, run.indexes = batch.received.take(indexes), indexes.tolist()
-    run.records, run.versions = [record], [record.headers[VERSION]]
+    run.versions = [record.headers[VERSION]]
     return run

@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from decimal import Decimal
 from itertools import chain
+from operator import itemgetter
 from typing import Any
 
 import msgspec
@@ -116,6 +117,10 @@ def parsed_rows(
             )
             value = {}
         objects.append(value)
+    if len(set(map(len, objects))) == 1 and len(objects[0]) <= FIELDS_MAX:
+        with suppress(KeyError):  # Usually all records have the same fields.
+            rows.fields = {name: list(map(itemgetter(name), objects)) for name in objects[0]}
+            return rows
     shapes = list(map(tuple, objects))
     distinct = dict.fromkeys(shapes)
     names = dict.fromkeys(chain.from_iterable(distinct))

@@ -36,7 +36,8 @@ def build_sink(config: SqlSink, backend: Backend, stage: Stage) -> Sink:
         write_rows(config, backend.session(db), rows, is_table=batch.is_of_tables)
 
     stage.resources.callback(backend.close)
-    service = batch_sink(stage, database, write, f"table {config.table}".strip())
+    target = f"table {config.table}".strip()
+    service = batch_sink(stage, database, write, target, is_lazy=config.mode == "changes")
     service.needs_order = config.mode in ("upsert", "changes")
     return service
 
