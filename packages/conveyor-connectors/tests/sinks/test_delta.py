@@ -60,6 +60,13 @@ def test_a_wide_key_that_is_declared_a_float_does_not_replace_its_neighbor(tmp_p
     assert rows_in(tmp_path / "table") == [{"id": 2**53, "n": 0}]
 
 
+def test_a_decimal_column_keeps_the_digits_of_a_declared_float(tmp_path):
+    DeltaTable.create(tmp_path / "table", pa.schema({"N": pa.decimal128(30, 2)}))
+    record = Record(b'{"n":10000000000000000000.12}', headers={"conveyor-columns": '{"n":"float"}'})
+    write_sink(DeltaSink, {"path": str(tmp_path / "table")}, tmp_path, [record])
+    assert [str(row["N"]) for row in rows_in(tmp_path / "table")] == ["10000000000000000000.12"]
+
+
 @pytest.mark.parametrize("rest", ["t?&endpoint=http://127.0.0.1:9", "%2e%2e/t", ".\t./t", ".. "])
 def test_a_url_that_could_evade_the_policy_is_invalid(rest):
     with pytest.raises(ValidationError, match="URL of a Delta table"):

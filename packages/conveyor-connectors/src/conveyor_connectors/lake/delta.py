@@ -6,6 +6,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
+import pyarrow as pa
+
 from conveyor_connectors.batch_sinks import json_records
 from conveyor_connectors.change_records import OPERATION
 from conveyor_connectors.files.s3 import S3Settings, is_s3
@@ -39,6 +41,10 @@ class CheckedDelta(DeltaDestination):
         with super().transaction() as transaction:
             yield transaction
 
+    def decimal_columns(self) -> set[str]:
+        """Return the lowercase names of the decimal columns, as of the current transaction."""
+        return {one.name.lower() for one in self._table.columns() if pa.types.is_decimal(one.type)}
+
     def check_policy(self) -> None:
         """Raise `Forbidden` unless the table may be written."""
         if is_s3(self._config.path):
@@ -61,7 +67,7 @@ def _options(s3: S3Settings) -> dict[str, str]:
     return options | {"aws_region": s3.region, "max_retries": "2", "retry_timeout": "5s"}
 
 
-def write_batch(batch: Batch, rows: Rows, key: Sequence[str]) -> None:
+def write_batch(batch: Batch, rows: Rows, destination: CheckedDelta, key: Sequence[str]) -> None:
     """Add the rows of a batch.
 
     Raises:
@@ -77,8 +83,9 @@ def write_batch(batch: Batch, rows: Rows, key: Sequence[str]) -> None:
                 raise _no_key(column)
         rows.write(table)
         return
+    decimals = destination.decimal_columns()
     for payload, record in zip(*records, strict=True):
-        row = typed_row(payload, record)
+        row = typed_row(payload, record, decimals)
         for column in key:
             if row.get(column) is None:
                 raise _no_key(column)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from datetime import date, datetime
 from decimal import Decimal
 from functools import lru_cache
@@ -51,14 +51,22 @@ def text_row(payload: bytes) -> dict[str, Any]:
     return _parsed(payload, _decode_exactly)
 
 
-def typed_row(payload: bytes, record: record_pb2.Record) -> dict[str, Any]:
+def typed_row(
+    payload: bytes, record: record_pb2.Record, decimals: Collection[str] = ()
+) -> dict[str, Any]:
     """Parse a record for a format with typed columns.
+
+    Args:
+        payload: The JSON.
+        record: The record, for its headers.
+        decimals: The destination's decimal columns in lowercase, whose values bypass floats.
 
     Raises:
         ValueError: It is not a JSON object, or a value is not of its declared type.
     """
     row, exact = _parsed(payload, _decode), None
-    for name, kind in _declared(record.headers.get(HEADER, "")):
+    for name, declared in _declared(record.headers.get(HEADER, "")):
+        kind = "decimal" if declared == "float" and name.lower() in decimals else declared
         if kind == "decimal" and isinstance(row.get(name), float):  # Parsing may have rounded it.
             exact = exact or text_row(payload)
             row[name] = exact[name]

@@ -100,8 +100,9 @@ class DeltaSink(Location, Connector):
         self.check_path(stage.policy)
         if self.mode == "changes":
             return change_sink(self, stage)
-        write = partial(write_batch, key=self.key)
-        service = batch_sink(stage, CheckedDelta(self, stage.policy), write, self.path)
+        destination = CheckedDelta(self, stage.policy)
+        write = partial(write_batch, destination=destination, key=self.key)
+        service = batch_sink(stage, destination, write, self.path)
         service.needs_order = self.mode == "merge"
         return service
 
