@@ -79,6 +79,11 @@ async def test_both_pages(kafka, tmp_path: Path) -> None:
                 await asyncio.sleep(0.5)
             await site.apply_documents(delta)
             await until("shop-to-delta", is_copied)
+            edited = tmp_path / "unordered.yaml"
+            edited.write_text(delta.replace(", order: partition", ""))
+            for command in ("plan", "apply"):
+                status, output = await site.said(command, "-f", str(edited))
+                assert status and "would stop stage 'changes'" in " ".join(output.split()), output
             sql(server.uri, CHANGES)
             await until("shop-to-delta", is_copied)
             await until("shop-to-kafka", lambda: operations()[3:] == ["u", "d", None])
