@@ -31,6 +31,8 @@ BEFORE = "conveyor-before"
 """Optional: the old row of an update as JSON. Transforms that mask fields do not mask it."""
 TRANSACTION = "conveyor-transaction"
 """Optional: the source's transaction ID or GTID."""
+REDRIVEN = "conveyor-redriven"
+"""`true` on a redriven dead letter, set by the sidecar. `force` skips the checks of a SQL sink."""
 TOMBSTONE = "conveyor-tombstone"
 """`true` on a delete."""
 

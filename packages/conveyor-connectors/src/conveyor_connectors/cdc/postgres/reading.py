@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 import psycopg
 
+from conveyor_connectors.cdc.postgres.backlog import earlier_deletes
 from conveyor_connectors.cdc.postgres.changes import Changes
 from conveyor_connectors.cdc.postgres.checks import Setup
 from conveyor_connectors.cdc.postgres.copying import copy_table
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
     from conveyor_connectors.sources.postgres_cdc import PostgresCdcSource
 
 RESET = b"reset"
-"""The position before the first one, while the rows from before a seek are being deleted."""
+"""The position before the first one, while rows from before the snapshot are being deleted."""
 STATUS_S = 0.5
 """The interval at which the slot is confirmed, and at which an idle position advances."""
 _log = logging.getLogger(__name__)
@@ -49,7 +50,7 @@ def build_source(config: PostgresCdcSource, stage: Stage) -> Source:
                     _log.warning("%s: %s; %s", one.subject, one.message, one.remedy)
             with closing(Monitor(db, position)) as monitor:
                 capture = Capture(db, setup, position, monitor, committed)
-                phase = capture.start(is_reset=is_new and ctx.seeks > 0)
+                phase = capture.start(is_new=is_new, after_seek=ctx.seeks > 0)
                 while True:
                     async with aclosing(phase):
                         async for item in phase:
@@ -89,15 +90,21 @@ class Capture:
         self._monitor, self._committed = monitor, committed
         self._is_reading = False
 
-    async def start(self, *, is_reset: bool) -> AsyncGenerator[object, None]:
-        """Yield the first position. After a seek, delete the earlier rows if that is allowed."""
+    async def start(self, *, is_new: bool, after_seek: bool) -> AsyncGenerator[object, None]:
+        """Yield the first position. Before a new snapshot, delete the rows that are outdated."""
         position = self._position
-        if is_reset and self._db.config.truncate == "apply":
+        if is_new and after_seek and self._db.config.truncate == "apply":
             for known in position.pending:
                 shape = await self._db.run(
                     current_shape, self._setup, self._setup.tables[known.oid]
                 )
                 yield shape.notice("truncate", version(position.epoch)), RESET
+        elif is_new:
+            self._monitor.activity = "reading the deletes in its existing slot"
+            deletes = earlier_deletes(self._db, self._setup, position, self._confirm)
+            async with aclosing(deletes):
+                async for record in deletes:
+                    yield record, RESET
         yield Advance(position.encode())
 
     async def next_phase(self) -> AsyncGenerator[object, None]:
@@ -166,7 +173,9 @@ class Capture:
             if table.known == known:
                 continue
             position.copied.remove(known)
-            if table.needs_copy(known):
+            if table.is_altered(known):
+                position.altered.add(table.oid)
+            if table.needs_copy(known, was_altered=table.oid in position.altered):
                 _log.warning("ALTER TABLE may have changed the existing rows of %s", table.sql)
                 if self._db.config.snapshot == "initial":
                     position.pending.append(table.known)

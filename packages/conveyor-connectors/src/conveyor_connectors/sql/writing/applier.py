@@ -18,6 +18,7 @@ from conveyor_connectors.sql.settings import SqlSink
 from conveyor_connectors.sql.writing import changes
 from conveyor_connectors.sql.writing.arrays import plain_rows, portable_type
 from conveyor_connectors.sql.writing.change_runs import Run, runs_of
+from conveyor_connectors.sql.writing.copy_history import Histories, History
 from conveyor_connectors.sql.writing.fitting import Fitting, shown
 from conveyor_connectors.sql.writing.rows import Rows
 from conveyor_connectors.sql.writing.values import converted
@@ -25,37 +26,27 @@ from conveyor_connectors.sql.writing.writer import ROUNDS, located, place_of, us
 from conveyor_sdk import Busy, Partial, Reject
 from conveyor_sdk.handlers.tabular.batches import Batch
 
-_TABLES_MAX = 10_000
-
 
 class Applier:
     """Applies the batches of one stage."""
 
     def __init__(self, config: SqlSink) -> None:
         self._config = config
-        self._sources: dict[str, str] = {}
-        """The source of each table, except those that `tables` lists."""
 
     def write(self, session: Session, batch: Batch) -> None:
         """Apply all changes, or raise an outcome as `write_rows` does."""
+        histories = Histories(session, batch)
         for run in runs_of(batch):
             config = self._config_for(run.source)
             rows = run.rows(config.keys, soft_deletes=config.deletes == "soft")
             with located(config, rows), session.outcomes():
-                _Copy(config, session, run, rows).apply()
+                _Copy(config, session, run, rows).apply(histories.of(config, run))
 
     def _config_for(self, source: SourceTable) -> SqlSink:
         config, name = self._config, f"{source.schema}.{source.name}"
         table = config.table_for(source.schema, source.name)
         if not (keys := config.keys or source.key):
             raise Busy(f"the source table {name} has no primary key. Set key in the sink")
-        if name not in config.tables and len(self._sources) < _TABLES_MAX:
-            other = self._sources.setdefault(table, name)
-            if other != name:
-                raise Busy(
-                    f"{name} and {other} would share the table {table}. Name another"
-                    f" one, as in tables: {{{name}: {source.schema}_{source.name}}}"
-                )
         return config.model_copy(update={"table": table, "key": keys})
 
 
@@ -79,15 +70,18 @@ class _Copy:
         self._config, self._session, self._run, self._rows = config, session, run, rows
         self._native = run.source.native if run.source.dialect == session.dialect else {}
 
-    def apply(self) -> None:
+    def apply(self, history: History) -> None:
         config, session = self._config, self._session
         for _ in range(ROUNDS):
             table = self._described()
+            history.claim(self._run.source, is_new=table is None)
             fitting = Fitting(config, session, table, self._rows)
             new = self._new_columns(table, fitting)
             if table is not None and not new:
+                fitting.faults = fitting.faults or history.unsafe_redrives(table, fitting)
                 self._reject(fitting)
                 self._write(table, fitting)
+                history.record()
                 return
             if table is None and not new.keys() >= set(fitting.keys):
                 self._reject(fitting)  # Without rows, the key's type is still unknown.
