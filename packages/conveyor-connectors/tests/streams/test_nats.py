@@ -248,3 +248,20 @@ def test_mutual_tls_with_a_token(nats, sidecar, tmp_path):
 def test_credentials_name_their_missing_package(nats, sidecar, monkeypatch):
     monkeypatch.setitem(sys.modules, "nkeys", None)
     assert "pip install nkeys" in login_result(sidecar, nats, credentials="x")
+
+
+def test_a_consumer_with_a_delivery_limit_is_not_read(nats, name, add, sidecar, config):
+    nats.create(name)
+    create_consumer(nats, name, max_deliver=2)
+    add(1)
+    with pytest.raises(Waiting, match="set its max_deliver to -1"):
+        sidecar.start(NatsSource, config | {"consumer": "c"}).open().read(1)
+
+
+def test_a_malformed_message_too_large_for_a_dead_letter_stays_in_the_queue(sidecar):
+    with nats_server(f"{USERS}\nmax_payload: 8MB") as server:
+        server.create("Q", retention="workqueue")
+        server.publish("Q.a", [b"x" * (PAYLOAD_BYTES_MAX + 1), b"1"])
+        reader = sidecar.start(NatsSource, server.login | {"stream": "Q", "consumer": "c"}).open()
+        with pytest.raises(Waiting, match="message 1 of Q exceeds"):
+            reader.read(1)

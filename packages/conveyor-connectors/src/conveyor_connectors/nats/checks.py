@@ -27,9 +27,6 @@ async def check_source(config: NatsSource, policy: Policy) -> list[Finding]:
         subject, info = f"consumer {config.consumer}", await existing_consumer(session, config)
     if info is None:
         return [stream, Finding(subject, "ok", "it does not exist yet; the source creates it")]
-    if (limit := info["config"].get("max_deliver", -1)) > 0:
-        problem = f"NATS abandons a message after {limit} deliveries, so restarts can lose it"
-        return [stream, Finding(subject, "warning", problem, "set its max_deliver to -1")]
     return [stream, Finding(subject, "ok", f"pending messages: {info['num_pending']}")]
 
 

@@ -16,7 +16,7 @@ from conveyor_connectors.nats.session import NotFound, Session
 from conveyor_connectors.policy import Policy
 from conveyor_connectors.queues.consuming import BODY_BYTES_MAX
 from conveyor_connectors.queues.streams import starting_point
-from conveyor_sdk import Backlog, Busy, Context, Record, Reject
+from conveyor_sdk import Backlog, Busy, Context, Reject
 
 if TYPE_CHECKING:
     from conveyor_connectors.sources.nats import NatsSource
@@ -52,6 +52,12 @@ async def existing_consumer(session: Session, config: NatsSource) -> Any:
         if applies:
             remedy = "delete it, or set consumer to another name"
             raise Busy(f"the NATS consumer {config.consumer} {problem}; {remedy}", after=5)
+    if (limit := settings.get("max_deliver", -1)) > 0:
+        raise Busy(
+            f"the NATS consumer {config.consumer} abandons a message after {limit} deliveries, so "
+            "reconnections would lose messages; set its max_deliver to -1",
+            after=5,
+        )
     return info
 
 
@@ -128,8 +134,9 @@ class DurableReader:
             async with aclosing(pull(session, consumer)) as batches:
                 async for messages in batches:
                     lease.replies.extend(one[1] for one in messages)
-                    for item, sequence in items_of(messages, config.stream, config.format):
-                        if type(item) is Record and len(item.value) > BODY_BYTES_MAX:
+                    items = items_of(messages, config.stream, config.format)
+                    for (_, _, payload, _), (item, sequence) in zip(messages, items, strict=True):
+                        if len(payload) > BODY_BYTES_MAX:
                             raise Busy(
                                 f"message {sequence} of {config.stream} exceeds {BODY_BYTES_MAX} "
                                 "bytes; save it, and then remove it with `nats stream rmm`",
