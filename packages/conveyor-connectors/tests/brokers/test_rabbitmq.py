@@ -205,3 +205,20 @@ def test_check_names_what_is_wrong(rabbit, sidecar):
     ]:
         finding = sidecar.check(RabbitmqSink, config | change)[-1]
         assert finding.status == "error" and expected in finding.message
+
+
+@pytest.mark.parametrize("kind", ["classic", "quorum"])
+def test_check_tests_permissions_and_leaves_the_queue_unchanged(rabbit, sidecar, queue, kind):
+    rabbit.declare(queue, {"x-queue-type": kind})
+    with rabbit.channel() as channel:
+        channel.queue_bind(queue, "amq.fanout")
+    rabbit.publish(queue, [b"1"])
+    for connector, target, allowed in [
+        (RabbitmqSource, {"queue": queue}, "reader"),
+        (RabbitmqSink, {"queue": queue}, "writer"),
+        (RabbitmqSink, {"exchange": "amq.fanout"}, "writer"),
+    ]:
+        for user in ("reader", "writer"):
+            finding = sidecar.check(connector, rabbit.login(user) | target)[-1]
+            assert ("granted" if user == allowed else "ACCESS_REFUSED") in finding.message
+    assert [(method.redelivered, body) for method, _, body in rabbit.take(queue)] == [(False, b"1")]

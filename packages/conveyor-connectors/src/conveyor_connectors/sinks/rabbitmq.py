@@ -65,7 +65,8 @@ class RabbitmqSink(BrokerSettings, Connector):
         return publishing_sink(stage, lambda: ExchangePublisher(self, stage))
 
     def check(self, stage: Stage) -> Sequence[Finding]:
-        """Check the login, and that the queue or exchange exists."""
+        """Check the login, the permission, and that the queue or exchange exists."""
         from conveyor_connectors.rabbitmq.checks import Checker  # noqa: PLC0415
 
-        return asyncio.run(Checker(self, stage).findings(queue=self.queue, exchange=self.exchange))
+        checker = Checker(self, stage)
+        return asyncio.run(checker.findings(queue=self.queue, exchange=self.exchange, writes=True))

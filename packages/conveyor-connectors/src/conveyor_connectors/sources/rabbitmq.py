@@ -54,7 +54,7 @@ class RabbitmqSource(BrokerSettings, Connector):
         return consuming_source(stage, lambda: QueueConsumer(self, stage), self.consumers)
 
     def check(self, stage: Stage) -> Sequence[Finding]:
-        """Check the login, and that the queue exists."""
+        """Check the login, the permission, and that the queue exists."""
         from conveyor_connectors.rabbitmq.checks import Checker  # noqa: PLC0415
 
         return asyncio.run(Checker(self, stage).findings(queue=self.queue))
