@@ -53,7 +53,19 @@ def test_the_recipe_runs_and_recovers_from_a_lost_slot(
             db.execute("UPDATE orders SET id = 3 WHERE id = 1")
             wait_for(lambda: copied() == {2, 3})
             wait_for(lambda: "retained on the server" in conveyor("status shop-copy"))
-            assert "its key is id" in conveyor("connectors check -f pipeline.yaml")
+            findings = conveyor("connectors check -f pipeline.yaml")
+            assert "its key is id" in findings
+            assert "MiB of WAL" in findings
+
+            with closing(sqlite3.connect(tmp_path / "shop.sqlite", timeout=60)) as copy:
+                copy.execute("CREATE UNIQUE INDEX last_digit ON orders (id % 10)")
+                db.execute("INSERT INTO orders VALUES (12)")
+                wait_for(lambda: "UNIQUE" in conveyor("dlq list shop-copy -o json"))
+                db.execute("DELETE FROM orders WHERE id = 12; INSERT INTO orders VALUES (5)")
+                wait_for(lambda: 5 in copied())
+                copy.execute("DROP INDEX last_digit")
+            conveyor("dlq redrive shop-copy")
+            wait_for(lambda: "may have been deleted" in conveyor("dlq list shop-copy -o json"))
 
             (drop,) = re.findall(r"SELECT pg_drop\S+", conveyor("pause shop-copy"))
             wait_for(lambda: not db.execute("TABLE pg_stat_replication").rowcount)
@@ -61,9 +73,10 @@ def test_the_recipe_runs_and_recovers_from_a_lost_slot(
             db.execute("INSERT INTO orders VALUES (4)")
             conveyor("resume shop-copy")
             wait_for(lambda: "it was dropped" in conveyor("why shop-copy"))
+            wait_for(lambda: "to take a new snapshot" in conveyor("why shop-copy"))
             conveyor("pause shop-copy")
             wait_for(lambda: "Stopped" in conveyor("status shop-copy"))
             conveyor("seek shop-copy --stage changes --to start")
             conveyor("resume shop-copy")
-            wait_for(lambda: copied() == {2, 3, 4})
+            wait_for(lambda: copied() == {2, 3, 4, 5})
             assert drop in conveyor("delete pipeline shop-copy --dry-run")

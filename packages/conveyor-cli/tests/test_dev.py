@@ -82,6 +82,6 @@ def test_an_error_is_shown_until_it_is_overcome(capsys: pytest.CaptureFixture[st
             screen.show([status])
         return capsys.readouterr().out
 
-    assert "sales: no such table" in said(put_off=3)
-    assert "sales: no such table" in said(dead_lettered=1)
+    assert "; sales: no such table" in said(put_off=3)
+    assert "earlier error in sales: no such table" in said(dead_lettered=1)
     assert "no such table" not in said(records_out=7)

@@ -44,7 +44,7 @@ def test_a_stage_reports_counters_and_what_is_open() -> None:
     assert (work.records_in, work.records_out) == (9, 7)
     assert (work.open_records, work.open_bytes, work.oldest_open_ms) == (2, 30, 4_000)
     assert work.credit_wait_ms == 12
-    assert len(work.last_error) == 256
+    assert len(work.last_error) == 512
     assert (idle.open_records, idle.oldest_open_ms) == (0, 0)
     assert beat.dead_letters[0].records == 4
 

@@ -195,18 +195,21 @@ def _trouble(status: wire.PipelineStatusResponse) -> str:
     An error is ignored if its stage has recovered without dead-lettering any record.
     """
     failing = [stage for stage in status.stages if stage.total.last_error]
-    worst = max(filter(_suffers, failing), key=_failures, default=None)
-    error = "" if worst is None else f"{worst.stage}: {worst.total.last_error}"
+    blocked = list(filter(_is_blocked, failing))
+    lossy = [stage for stage in failing if stage.total.dead_lettered]
+    worst = max(blocked or lossy, key=_failures, default=None)
+    prefix = "" if blocked else "earlier error in "
+    error = "" if worst is None else f"{prefix}{worst.stage}: {worst.total.last_error}"
     if breaker := open_breaker(status):
         error = f"{breaker.problem}; {breaker.remedy}"
     return shown(" ".join((status.summary.reason or error).split()))[:400]
 
 
-def _suffers(stage: wire.StageStatus) -> bool:
-    """Return whether a stage's last error blocks it or has caused dead letters."""
+def _is_blocked(stage: wire.StageStatus) -> bool:
+    """Return whether a stage's last error still blocks it."""
     total = stage.total
     waits = total.last_error.startswith((*WAITS_FOR_SECRET, WAITS_FOR_TABLES))
-    return waits or is_stuck(total) or any(_failures(stage))
+    return waits or is_stuck(total) or _failures(stage)[0] > 0
 
 
 def _failures(stage: wire.StageStatus) -> tuple[int, int]:

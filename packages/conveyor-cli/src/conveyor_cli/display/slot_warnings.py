@@ -5,7 +5,7 @@ import re
 import click
 
 from conveyor_grpc.clients import RouterAdminClient
-from conveyor_grpc.errors import NotFoundError
+from conveyor_grpc.errors import ControlError, NotFoundError
 
 _SLOT = re.compile(r"postgres-cdc \(replication slot ([a-z0-9_]+)\)")
 
@@ -15,6 +15,13 @@ async def warn_about_slots(client: RouterAdminClient, namespace: str, pipeline: 
     try:
         status = await client.pipeline_status(pipeline, namespace=namespace)
     except NotFoundError:
+        return
+    except ControlError as error:  # The warning is optional, so the command continues.
+        click.secho(
+            f"warning: cannot check whether {pipeline} leaves a replication slot behind: {error}",
+            fg="yellow",
+            err=True,
+        )
         return
     for stage in status.stages:
         if found := _SLOT.fullmatch(stage.origin):

@@ -123,6 +123,8 @@ tables: [orders, customers]"""
         """Check the server's settings, the role, the tables, the publication and the slot."""
         from conveyor_connectors.cdc.postgres.checks import Setup, slot_findings  # noqa: PLC0415
 
+        # A check does not know the applied pipeline, and thus the digest in its default slot.
+        slots = self.slot or _default_name(stage.storage.rpartition("-")[0]) + "_[0-9a-f_]{13,16}"
         with closing(self.backend(stage)) as backend, backend.reading() as session:
             setup = Setup(
                 session, self.tables, self.publication_name(stage), failover=self.failover
@@ -130,5 +132,5 @@ tables: [orders, customers]"""
             return [
                 Finding("login", "ok", f"connected to {backend.label}"),
                 *setup.findings(),
-                *slot_findings(session, self.slot_name(stage), failover=self.failover),
+                *slot_findings(session, slots, failover=self.failover),
             ]

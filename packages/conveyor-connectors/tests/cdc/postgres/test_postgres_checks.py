@@ -1,5 +1,8 @@
+import os
+
 import pytest
-from harness.servers.postgresql import postgresql_server
+from harness.servers.certificates import self_signed
+from harness.servers.postgresql import LOGICAL, postgresql_server
 
 from conveyor_connectors.testing import Waiting
 
@@ -63,6 +66,23 @@ def test_a_generated_column_is_emitted_or_reported(db):
     reader.read(1)
     db.sql("UPDATE t SET v = 'a'")
     assert [row.get("twice") for row in reader.read(2).rows] == [None if is_reported else 2] * 2
+
+
+def test_replication_uses_tls_and_verifies_the_server(source_on, tmp_path):
+    with postgresql_server(**LOGICAL, fsync="off") as server:
+        db, (certificate, key) = source_on(server.uri), self_signed(server.data)
+        os.chown(key, server.data.stat().st_uid, -1)
+        key.chmod(0o600)
+        settings = {"ssl_cert_file": certificate, "ssl_key_file": key, "ssl": "on"}
+        db.sql(*(f"ALTER SYSTEM SET {name} = '{value}'" for name, value in settings.items()))
+        server.stop()
+        server.start()
+        reader = db.streaming(ca=certificate.read_text())
+        db.sql("INSERT INTO t SELECT n, repeat('x', 100000) FROM generate_series(1, 20) n")
+        assert [len(row["v"]) for row in reader.read(20).rows] == [100_000] * 20
+        assert db.slot("(SELECT ssl FROM pg_stat_ssl WHERE pid = active_pid)")
+        with pytest.raises(Waiting, match="certificate verify failed"):
+            db.open(ca=self_signed(tmp_path)[0].read_text()).read(1)
 
 
 def test_check_names_a_slot_that_was_left_behind(db):

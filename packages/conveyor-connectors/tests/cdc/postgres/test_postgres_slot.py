@@ -52,16 +52,65 @@ def test_only_whole_committed_transactions_are_confirmed(db):
     assert [row["id"] for row in db.open(inside).read(2).rows] == [2, 3]
 
 
-def test_a_restart_before_the_first_commit_emits_the_deletes_since(db):
+def operations(result):
+    return [one.headers["conveyor-op"] for one in result.records]
+
+
+@pytest.mark.parametrize("seek", [False, True])
+def test_a_restart_before_the_first_commit_emits_the_deletes_since(db, seek):
     db.sql("INSERT INTO t VALUES (1), (2)")
-    first = db.open()
-    first.read_until(lambda result: len(ids(result)) == 2, "the snapshot")
-    first.close()
-    db.sql("DELETE FROM t WHERE id = 1")
-    second = db.open()
-    second.read_until(lambda result: len(ids(result)) == 2, "the snapshot and the delete")
-    assert ids(second.result) == [2, 1]
-    assert second.result.records[-1].headers["conveyor-op"] == "delete"
+    db.open(seek=seek).read(2)
+    db.stop()
+    db.sql("DELETE FROM t WHERE id = 1", "UPDATE t SET id = 3")
+    result = db.open(seek=seek).read(3)
+    assert (operations(result), ids(result)) == (["delete", "delete", "snapshot"], [1, 2, 3])
+
+
+def test_a_stale_slot_does_not_overwrite_a_new_snapshot(db):
+    db.streaming(publication="p")
+    db.stop()
+    db.sql(
+        "INSERT INTO t VALUES (1, 'old'), (2, 'gone')",
+        "ALTER PUBLICATION p DROP TABLE t",
+        "DELETE FROM t WHERE id = 2; ALTER TABLE t ALTER v TYPE int USING length(v)",
+        "ALTER PUBLICATION p ADD TABLE t",
+    )
+    reader = db.open(publication="p")
+    reader.read(1)
+    db.sql("INSERT INTO t VALUES (3, 0)")
+    assert reader.read(2).rows == [{"id": 1, "v": 3}, {"id": 3, "v": 0}]
+
+
+@pytest.mark.parametrize("change", ["TRUNCATE t", "DELETE FROM t; ALTER TABLE t RENAME id TO k"])
+def test_a_stale_slot_with_unusable_deletes_must_be_dropped(db, change):
+    db.streaming()
+    db.stop()
+    db.sql("INSERT INTO t VALUES (1)", change, "INSERT INTO t VALUES (2)")
+    with pytest.raises(Waiting, match=f"Empty the copy.*pg_drop_replication_slot..{db.name}"):
+        db.open().read(1)
+    db.stop()
+    db.sql(f"SELECT pg_drop_replication_slot('{db.name}')")
+    assert operations(db.open().read(1)) == ["snapshot"]
+
+
+def test_a_column_that_reuses_a_renamed_name_is_copied_again(db):
+    db.sql("INSERT INTO t VALUES (1, 'a')")
+    reader = db.open()
+    reader.read(1)
+    db.sql("ALTER TABLE t RENAME v TO w")
+    reader = db.open(reader.read(2).positions)
+    db.sql("INSERT INTO t VALUES (0, 'b')")
+    reader.read_until(ids, "the stream")
+    db.sql("ALTER TABLE t ADD v text")
+    reader.read_until(lambda result: {"id": 1, "w": "a", "v": None} in result.rows, "a snapshot")
+
+
+def test_a_type_change_during_an_interrupted_snapshot_is_not_undone(db):
+    db.sql("INSERT INTO t VALUES (1, 'a'), (2, 'a')")
+    positions = db.open().read(1).positions
+    db.stop()
+    db.sql("UPDATE t SET v = 'abc'", "ALTER TABLE t ALTER v TYPE int USING length(v)")
+    assert [row["v"] for row in db.open(positions).read(6).rows] == [3, 3, "abc", "abc", 3, 3]
 
 
 def test_a_column_that_reuses_a_dropped_name_is_copied_again(db):

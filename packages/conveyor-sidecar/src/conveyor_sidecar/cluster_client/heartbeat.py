@@ -18,6 +18,8 @@ from conveyor_sidecar.data_plane.lane_codec import WATERMARK_STATUS
 
 _STAGES_MAX = 1_024
 _EDGES_MAX = 1_024
+_ERROR_MAX = 512
+"""Long enough for the remedy at the end of a connector's message."""
 _SET_ASIDE_MAX = 16
 
 
@@ -53,12 +55,12 @@ def heartbeat_request(
         request.load = min(1.0, statistics.records / max(1, records_max))
         for (pipeline, stage), counters in list(statistics.stages.items())[:_STAGES_MAX]:
             reported = _stage(pipeline, stage, counters)
-            reported.last_error = last_errors.get((pipeline, stage), "")[:256]
+            reported.last_error = last_errors.get((pipeline, stage), "")[:_ERROR_MAX]
             held = statistics.open.get((pipeline, stage))
             if held is not None:
                 reported.unread = held.unread
                 reported.policies.extend(policy_messages(held.policies))
-                reported.last_error = held.problem[:256] or reported.last_error
+                reported.last_error = held.problem[:_ERROR_MAX] or reported.last_error
                 reported.open_records, reported.open_bytes = held.records, held.bytes
                 reported.uncommitted = held.uncommitted
                 reported.released.extend(held.released)

@@ -13,12 +13,15 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import NamedTuple
 
+from google.protobuf.message import DecodeError
+
 from conveyor_grpc.errors import BusyError, InvalidRequestError, NotReadyError
 from conveyor_grpc.wire import dead_letters_pb2 as wire
 from conveyor_sdk.carrier import record_field
 from conveyor_sdk.carrier.columns import write_u32, write_u64
 from conveyor_sdk.carrier.frame import RECORD_BYTES_MAX, Frame, from_records
 from conveyor_sdk.carrier.lineage import Origin
+from conveyor_sdk.wire.record_pb2 import Record
 from conveyor_sidecar.core.effects import Redelivered
 from conveyor_sidecar.core.events import Event, Redeliver
 from conveyor_sidecar.core.redrive_ids import wrapped
@@ -97,7 +100,7 @@ class RedeliveryRequests:
         for place, index in enumerate(frame.origin_indexes if edits else ()):
             letter = letters[place]
             request = edits.get((frame.origins[index], letter.ordinal))
-            if request is not None and request.record == letter.record:
+            if request is not None and _marked(request.record) == letter.record:
                 letters[place] = replace(
                     letter,
                     unedited=request.unedited_record,
@@ -140,7 +143,7 @@ class RedeliveryRequests:
         else:
             origin = Origin(pipeline, ORIGIN_STAGE, request.holder, _replay_id(request.replay))
             offset, path, ended_below = request.number, 0, request.ended_below
-        body = record_field(request.record)
+        body = record_field(_marked(request.record))
         frame = from_records(
             body, write_u32([len(body)]), origin, [offset], traceparent=request.traceparent
         )
@@ -149,6 +152,18 @@ class RedeliveryRequests:
         if (table := table_rows(request.record)).total:
             frame = replace(frame, rows_column=write_u32([max(1, table.remaining)]))
         return Redeliver(number, pipeline, request.stage, frame, ended_below)
+
+
+def _marked(record: bytes) -> bytes:
+    """Mark a change record as redriven, so that its sink knows that it is out of order."""
+    try:
+        headers = Record.FromString(record).headers
+    except DecodeError:
+        return record
+    if "conveyor-op" not in headers or "conveyor-redriven" in headers:
+        return record
+    marked = record + Record(headers={"conveyor-redriven": "true"}).SerializeToString()
+    return marked if len(marked) <= RECORD_BYTES_MAX else record
 
 
 def _replay_id(*names: object) -> int:

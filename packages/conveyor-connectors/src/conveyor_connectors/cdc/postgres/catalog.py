@@ -192,10 +192,15 @@ class CapturedTable(msgspec.Struct):
         """The table's entry in a position."""
         return Known(self.oid, self.width, self._checksum(self.width))
 
-    def needs_copy(self, known: Known) -> bool:
+    def is_altered(self, known: Known) -> bool:
+        """Return whether the table has changed in another way than by added columns."""
+        return self._checksum(known.width) != known.checksum
+
+    def needs_copy(self, known: Known, *, was_altered: bool = False) -> bool:
         """Return whether `ALTER TABLE` may have changed values that sinks cannot backfill."""
-        may_reuse_name = len(self.columns) < self.width  # Sinks keep the values of dropped columns.
-        return self._checksum(known.width) != known.checksum or any(
+        # Sinks keep the values of dropped and renamed columns.
+        may_reuse_name = was_altered or len(self.columns) < self.width
+        return self.is_altered(known) or any(
             may_reuse_name or (one.is_filled and one.missing is None)
             for one in self.columns
             if one.number > known.width

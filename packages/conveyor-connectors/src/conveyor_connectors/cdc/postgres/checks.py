@@ -166,28 +166,39 @@ class Setup:
             yield message, self.publish_statement()
 
 
-def slot_findings(session: Session, name: str, *, failover: bool) -> Iterator[Finding]:
-    """Check the stage's slot, the server's limits, and slots that other stages have left behind."""
-    slot, subject = catalog.read_slot(session, name), f"slot {name}"
-    if slot is None:
+def slot_findings(session: Session, pattern: str, *, failover: bool) -> Iterator[Finding]:
+    """Check the slots that may be the stage's, the server's limits, and slots left behind."""
+    found = session.query(
+        "SELECT slot_name::text, active FROM pg_replication_slots WHERE slot_name ~ %s"
+        " AND (slot_name = %s OR database = current_database()) ORDER BY 1",
+        [f"^{pattern}$", pattern],
+    )
+    if not found:
         yield Finding("slot", "ok", "the stage creates its slot when it first starts")
         yield from _capacity(session, "max_replication_slots", "pg_replication_slots")
         yield from _capacity(session, "max_wal_senders", "pg_stat_replication")
-    elif not slot.is_suitable:
-        message = "it belongs to another database or plugin"
-        yield Finding(subject, "error", message, "set slot to another name")
-    elif slot.is_lost:
-        yield Finding(subject, "error", "the server has invalidated it", SEEK)
-    else:
-        yield Finding(subject, "ok", f"it retains {slot.retained_bytes / 2**20:,.1f} MiB of WAL")
+    for name, is_active in found:
+        if (slot := catalog.read_slot(session, name)) is None:
+            continue
+        subject, is_own = f"slot {name}", name == pattern
+        if not slot.is_suitable:
+            message = "it belongs to another database or plugin"
+            yield Finding(subject, "error", message, "set slot to another name")
+        elif slot.is_lost:
+            message = "the server has invalidated it"
+            yield Finding(subject, "error" if is_own else "warning", message, SEEK)
+        elif is_own or is_active:
+            message = f"it retains {slot.retained_bytes / 2**20:,.1f} MiB of WAL"
+            yield Finding(subject, "ok", message)
     for other, size in session.query(
         "SELECT slot_name::text, pg_size_pretty(pg_current_wal_lsn() - restart_lsn)"
         " FROM pg_replication_slots WHERE starts_with(slot_name, 'conveyor_') AND NOT active"
         " AND slot_name <> %s AND restart_lsn IS NOT NULL",
-        [name],
+        [pattern],
     ):
+        message = f"it retains {size} of WAL, and its pipeline is copying, paused or deleted"
         remedy = f"SELECT pg_drop_replication_slot('{other}'); -- if its pipeline was deleted"
-        yield Finding(f"slot {other}", "warning", f"it is idle and retains {size} of WAL", remedy)
+        yield Finding(f"slot {other}", "warning", message, remedy)
     if session.query("SHOW max_slot_wal_keep_size")[0][0] == "-1":
         message = "a slot may retain unlimited WAL, so a stopped pipeline can fill the disk"
         remedy = "ALTER SYSTEM SET max_slot_wal_keep_size = '50GB'; SELECT pg_reload_conf();"

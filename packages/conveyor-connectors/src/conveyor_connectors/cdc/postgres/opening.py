@@ -24,8 +24,10 @@ async def open_position(
     async with db.replication() as connection:
         if position is None:
             ((system, timeline, *_),) = await connection.command("IDENTIFY_SYSTEM")
-            lsn = await _first_lsn(db, setup, connection, after_seek=after_seek)
+            lsn = await _first_lsn(db, setup, connection)
             position = Position(time.time_ns() // 1_000_000, int(system), timeline, lsn)
+            if after_seek:  # The copies may have columns that were renamed before it.
+                position.altered = set(setup.tables)
         else:
             await verify_history(connection, position)
             await verified_slot(db, position)
@@ -84,9 +86,7 @@ async def _publish(setup: Setup, connection: Replication) -> None:
         _log.info("ran %s", statement)
 
 
-async def _first_lsn(
-    db: SourceDatabase, setup: Setup, connection: Replication, *, after_seek: bool
-) -> int:
+async def _first_lsn(db: SourceDatabase, setup: Setup, connection: Replication) -> int:
     slot = await db.run(read_slot, db.slot)
     if slot and not slot.is_suitable:
         raise Busy(f"the slot {db.slot} belongs to another database or plugin; change slot")
@@ -96,10 +96,7 @@ async def _first_lsn(
             raise Busy(f"the slot {db.slot} is being created, which waits for open transactions")
         if db.config.snapshot == "never" and setup.publication:
             return slot.confirmed
-        if not (after_seek or setup.unpublished):
-            # An attempt that committed no position may have copied rows that were deleted since.
-            return slot.confirmed
-        # The snapshot replaces the slot's changes, which may be older than the publication.
+        # The snapshot replaces the slot's changes, except its deletes; see `backlog`.
         return parse_lsn((await db.query("SELECT pg_current_wal_flush_lsn()::text"))[0][0])
     if slot:
         await connection.command(f'DROP_REPLICATION_SLOT "{db.slot}"')
@@ -139,8 +136,9 @@ def _adopt_tables(setup: Setup, position: Position, *, copies: bool) -> None:
     for first in position.pending[:1]:
         table = setup.tables.get(first.oid)
         if table is None or table.needs_copy(first) or not copies:
-            position.after = None  # The key may have changed.
-            position.pending[0] = table.known if table else first
+            # The key may have changed. The entry stays outdated, so that the table is copied again
+            # after the stream has replayed the changes with the old columns.
+            position.after = None
     position.copied = [one for one in position.copied if one.oid in setup.tables]
     position.pending = [one for one in position.pending if one.oid in setup.tables]
     known = {one.oid for one in position.copied + position.pending}

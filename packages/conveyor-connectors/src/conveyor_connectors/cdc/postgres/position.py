@@ -14,6 +14,8 @@ SEEK = "run `conveyor seek PIPELINE --stage STAGE --to start` to take a new snap
 
 _HEAD = struct.Struct("!BQQIIBB")
 _TABLE = struct.Struct("!IHH")
+_ALTERED = 0x8000
+"""A flag in the width, which is at most 1600."""
 PLACE = struct.Struct("!QQ")
 """`lsn` and `count`, which follow `Position.head`."""
 
@@ -44,6 +46,7 @@ class Position:
         after: The key of the last copied row of the first pending table.
         published: The highest OID of the publication's entries for these tables. An entry with a
             higher one was recreated, so the stream has a gap.
+        altered: The tables whose copies may have a column under a name that is no longer in use.
     """
 
     epoch: int
@@ -55,11 +58,15 @@ class Position:
     pending: list[Known] = field(default_factory=list)
     after: list[str] | None = None
     published: int = 0
+    altered: set[int] = field(default_factory=set)
 
     def head(self) -> bytes:
         """Encode the part that rarely changes."""
         counts = len(self.copied), len(self.pending)
-        tables = b"".join(_TABLE.pack(*one) for one in self.copied + self.pending)
+        tables = b"".join(
+            _TABLE.pack(oid, width | _ALTERED * (oid in self.altered), checksum)
+            for oid, width, checksum in self.copied + self.pending
+        )
         server = self.system, self.timeline, self.published
         return _HEAD.pack(FORMAT, self.epoch, *server, *counts) + tables
 
@@ -81,14 +88,15 @@ class Position:
         try:
             _, epoch, system, timeline, published, copied, pending = _HEAD.unpack_from(data)
             end = _HEAD.size + _TABLE.size * (copied + pending)
-            tables = [Known(*one) for one in _TABLE.iter_unpack(data[_HEAD.size : end])]
+            entries = list(_TABLE.iter_unpack(data[_HEAD.size : end]))
             lsn, count = PLACE.unpack_from(data, end)
             after = data[end + PLACE.size :].decode().split("\0")[1:] or None
         except (struct.error, ValueError):
             raise unknown from None
-        return cls(
-            epoch, system, timeline, lsn, count, tables[:copied], tables[copied:], after, published
-        )
+        tables = [Known(oid, width & ~_ALTERED, checksum) for oid, width, checksum in entries]
+        altered = {oid for oid, width, _ in entries if width & _ALTERED}
+        done, rest = tables[:copied], tables[copied:]
+        return cls(epoch, system, timeline, lsn, count, done, rest, after, published, altered)
 
 
 def with_key(start: bytes, key: list[str]) -> bytes | None:
