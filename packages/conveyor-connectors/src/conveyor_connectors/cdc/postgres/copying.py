@@ -40,10 +40,10 @@ async def copy_table(
     while True:
         shape, rows = await db.run(fetch, limit)
         size = 0
-        keys = zip(*[[row[at] for row in rows] for at in shape.key_places], strict=True)
-        for record, values in zip(shape.page(rows, headers), keys, strict=True):
-            position.after = list(values)
+        for row in rows:
+            position.after = [row[at] for at in shape.key_places]
             mark = with_key(start, position.after) or mark  # A restart repeats a very long key.
+            record = shape.record("snapshot", row, headers)
             size += len(record.value)
             yield record, mark
         if len(rows) < limit:

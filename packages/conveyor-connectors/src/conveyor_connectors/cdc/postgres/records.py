@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from datetime import datetime
-from itertools import repeat
 from typing import Any
 
 import msgspec
@@ -136,20 +135,6 @@ class Shape:
         names = self._key
         key = record_key((row[names[0]],) if len(names) == 1 else [row[one] for one in names])
         return assembled(_encode(row), (key, "", headers, time))
-
-    def page(self, rows: Sequence[Sequence[Any]], headers: dict[str, str]) -> list[Record[bytes]]:
-        """Like `record` for each row of a snapshot, but convert whole columns, which is faster."""
-        if self._json or not rows:  # JSON's null needs a header for its row.
-            return [self.record("snapshot", row, headers) for row in rows]
-        columns: dict[str, Sequence[Any]] = dict(
-            zip(self.names, zip(*rows, strict=True), strict=True)
-        )
-        for name, form in self._forms:
-            columns[name] = [None if text is None else form(text) for text in columns[name]]
-        pairs = map(zip, repeat(self.names), zip(*columns.values(), strict=True))
-        keys = map(record_key, zip(*[columns[name] for name in self._key], strict=True))
-        fields = zip(keys, repeat(""), repeat(self._headers["snapshot"] | headers), repeat(None))
-        return list(map(assembled, map(_encode, map(dict, pairs)), fields))
 
     def notice(
         self, operation: Operation, version: str, time: datetime | None = None
