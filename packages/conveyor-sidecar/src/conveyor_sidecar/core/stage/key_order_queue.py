@@ -227,9 +227,9 @@ class KeyOrderQueue:
         turns = tracked.frame.key_hashes
         if not taken or turns is None or taken.isdisjoint(turns):
             return tracked, None
-        free = [place for place, turn in enumerate(turns) if turn not in taken]
-        if not free:
+        if taken.issuperset(turns):
             return None, tracked
+        free = [place for place, turn in enumerate(turns) if turn not in taken]
         others = [place for place, turn in enumerate(turns) if turn in taken]
         frames = [tracked.frame.select(places) for places in (free, others)]
         now, later = split_tracked(tracked, frames, tracked.attempt, tracked.refusals)
