@@ -7,7 +7,8 @@ stream: Conveyor, a native subscription and Debezium's embedded engine apply the
 sampled while `pgbench` runs at half of the rate at which it wrote that backlog.
 
 bulk: A snapshot, including the worker's start, beside `pg_dump | psql`. Then the peak memory of the
-sidecar and the worker for one transaction that updates every row, beside one that updates a tenth.
+sidecar and the worker for one transaction that updates every row, beside one that updates a tenth,
+and the time from its commit until the copy has it.
 """
 
 from __future__ import annotations
@@ -173,17 +174,21 @@ async def bulk(site: Deployment, source: str, copy: str, options: argparse.Names
     processes = site.cluster.processes
     pids = processes["sidecar"].pid, *children_of(processes["host"].pid)
 
-    def peak_mib(updated: int) -> float:
+    def transaction(updated: int) -> tuple[float, float]:
+        """Return the peak memory in MiB, and the duration."""
         for pid in pids:
             Path(f"/proc/{pid}/clear_refs").write_text("5")  # Resets the peak.
         sql(source, f"UPDATE pgbench_accounts SET abalance = abalance + 1 WHERE aid <= {updated}")
-        arrival(copy, mark(source))
+        committed = time.monotonic()
+        took = arrival(copy, mark(source)) - committed
         verify(source, copy)
         states = [Path(f"/proc/{pid}/status").read_text() for pid in pids]
-        return sum(int(one.partition("VmHWM:")[2].split()[0]) for one in states) / 1024
+        return sum(int(one.partition("VmHWM:")[2].split()[0]) for one in states) / 1024, took
 
-    tenth = peak_mib(count // 10)
-    yield row(f"transaction of {count:,} rows", "peak memory", "MiB", [peak_mib(count)], tenth)
+    tenth, _ = transaction(count // 10)
+    peak, seconds = transaction(count)
+    yield row(f"transaction of {count:,} rows", "peak memory", "MiB", [peak], tenth)
+    yield row(f"transaction of {count:,} rows", "time", "s", [seconds])
 
 
 async def main() -> None:
