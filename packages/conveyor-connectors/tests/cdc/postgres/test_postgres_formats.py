@@ -16,7 +16,7 @@ texts = st.text(st.characters(codec="utf-8", exclude_characters="\0"), max_size=
 oids, lsns, shorts = (st.integers(0, 2**bits - 1) for bits in (32, 64, 16))
 rows = st.lists(texts | st.sampled_from([None, UNCHANGED]), max_size=5)
 attributes = st.builds(pgoutput.Attribute, texts, oids, st.integers(-1, 99), st.booleans())
-tables = st.lists(st.builds(Known, oids, shorts, shorts), max_size=3)
+tables = st.lists(st.builds(Known, oids, st.integers(0, 1600), shorts), max_size=3)
 
 
 def encoded(tag, row):
@@ -63,6 +63,7 @@ def test_arbitrary_bytes_raise_only_the_parsers_error(body):
 @given(lsns, oids, tables, tables, st.none() | st.lists(texts, min_size=1, max_size=3))
 def test_positions_round_trip(lsn, count, copied, pending, after):
     position = Position(1, 2, 3, lsn, count, copied, pending, after)
+    position.altered = {one.oid for one in (copied + pending)[::2]}
     assert Position.decode(position.encode()) == position
 
 

@@ -103,7 +103,7 @@ class History:
             self._facts.pop("source", None)
         if name in self._config.tables:
             return
-        whole = name if source.dialect == "mysql" else f"{source.database}.{name}"
+        whole = name if source.database == source.schema else f"{source.database}.{name}"
         if "source" not in self._facts:
             self._session.merge(self._table, self._row("source", whole), _KEYS, update=False)
             self._facts = self._read()  # Another instance may have been first.
