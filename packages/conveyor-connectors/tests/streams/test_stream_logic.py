@@ -7,11 +7,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from conveyor_connectors.nats.messages import Delivery, parse_headers
-from conveyor_connectors.redis.cursor import Cursor, Extent
+from conveyor_connectors.queues.payloads import incoming
+from conveyor_connectors.redis.cursor import Cursor, Extent, exact_offsets, offset_of
+from conveyor_connectors.redis.entries import EntryFormat
 from conveyor_connectors.sinks.nats import NatsSink
 from conveyor_connectors.sources.nats import NatsSource
 from conveyor_connectors.sources.redis import RedisSource
 from conveyor_connectors.validation import check_written
+from conveyor_sdk import Record
 
 
 @pytest.mark.parametrize("seed", range(10))
@@ -56,3 +59,27 @@ def test_mistakes_are_explained(model, config, message):
     problems = str(check_written(model, config))
     assert message in problems
     assert "hunter2" not in problems
+
+
+def test_a_byte_order_mark_is_removed_only_from_valid_json():
+    valid, broken = (Record(text.encode("utf-8-sig"), "key") for text in ("[1]", "[1"))
+    assert incoming(valid, "json", "a message") == Record(b"[1]", "key")
+    assert incoming(valid, "raw", "a message") is valid
+    assert incoming(broken, "json", "a message").data is broken
+
+
+@pytest.mark.parametrize(("field", "kind"), [(None, "json"), ("a", "json"), ("a", "raw")])
+def test_a_page_is_converted_like_its_entries(field, kind):
+    form = EntryFormat("s", field, kind)
+    others = [[b"a", value] for value in ('"é"'.encode(), b'"\xff"', b"", b"1,2")]
+    for fields in (*others, [b"b", b"1"], [b"a", b"1"] * 2, [b"a", b"1", b"h", b"x"]):
+        entries = [(b"1-0", [b"a", b"1"]), (b"1-1", fields)]
+        values = [form.record(*one, None) for one in entries]
+        assert form.payloads(entries) == (values if type(values[1]) is bytes else None)
+
+
+def test_only_supported_ids_have_exact_offsets():
+    ids = [b"0-1", b"%d-%d" % (2**43 - 2, 2**20 - 2)]
+    assert exact_offsets(ids) == list(map(offset_of, ids))
+    for parts in [(2**43 - 1, 0), (1, 2**20 - 1), (2**64 - 1, 2**64 - 1)]:
+        assert exact_offsets([b"0-1", b"%d-%d" % parts]) is None

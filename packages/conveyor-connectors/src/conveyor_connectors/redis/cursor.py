@@ -9,6 +9,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple
 
+import msgspec
+
 SEQUENCE_BITS = 20
 SEQUENCE_LIMIT = (1 << SEQUENCE_BITS) - 1
 MILLISECONDS_LIMIT = (1 << 43) - 1
@@ -19,6 +21,15 @@ def offset_of(entry_id: bytes) -> int:
     """Return the offset of an ID. A part that is too large counts as its limit."""
     milliseconds, sequence = map(int, entry_id.split(b"-"))
     return min(milliseconds, MILLISECONDS_LIMIT) << SEQUENCE_BITS | min(sequence, SEQUENCE_LIMIT)
+
+
+def exact_offsets(ids: list[bytes]) -> list[int] | None:
+    """Return the offsets of ascending IDs, or None if an ID is not supported."""
+    parts = msgspec.json.decode(b"[%s]" % b",".join(ids).replace(b"-", b","))  # Faster than `int`.
+    times, sequences = parts[::2], parts[1::2]
+    if ids and (times[-1] >= MILLISECONDS_LIMIT or max(sequences) >= SEQUENCE_LIMIT):
+        return None
+    return [time << SEQUENCE_BITS | n for time, n in zip(times, sequences, strict=True)]
 
 
 def id_of(offset: int) -> str:

@@ -6,7 +6,7 @@ from datetime import datetime
 
 import msgspec
 
-from conveyor_connectors.queues.payloads import checked_json, incoming, outgoing
+from conveyor_connectors.queues.payloads import are_json, checked_json, incoming, outgoing
 from conveyor_sdk import Record, Reject, Unreadable
 
 ID_HEADER = "conveyor-redis-id"
@@ -21,6 +21,17 @@ class EntryFormat:
     def __init__(self, stream: str, field: str | None, kind: str) -> None:
         self._stream, self._kind = stream, kind
         self._field = (field or "").encode()
+
+    def payloads(self, entries: list[tuple[bytes, list[bytes]]]) -> list[bytes] | None:
+        """Convert a whole page. Return None if an entry has headers or is malformed."""
+        try:
+            if not (field := self._field):
+                return [_as_object(fields) for _, fields in entries]
+            found = [value for _, (name, value) in entries if name == field]
+        except ValueError:
+            return None
+        is_valid = len(found) == len(entries) and (self._kind == "raw" or are_json(found))
+        return found if is_valid else None
 
     def record(self, entry_id: bytes, fields: list[bytes], time: datetime | None) -> object:
         """Return what the source yields for an entry. Only with `time` does it get the ID too."""

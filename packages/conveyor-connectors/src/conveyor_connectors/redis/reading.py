@@ -25,6 +25,7 @@ from conveyor_connectors.redis.cursor import (
     SEQUENCE_LIMIT,
     Cursor,
     Extent,
+    exact_offsets,
     id_of,
     offset_of,
 )
@@ -154,6 +155,9 @@ class StreamReader:
 
     def _items(self, page: Page) -> list[tuple[object, int]]:
         """Return records with their offsets, up to the first ID that has no offset."""
+        payloads = None if self._config.metadata else self._format.payloads(page.entries)
+        if payloads and (offsets := exact_offsets([one[0] for one in page.entries])):
+            return list(zip(payloads, offsets, strict=True))
         items: list[tuple[object, int]] = []
         known, milliseconds, time, record = b"", 0, None, self._format.record
         for entry_id, fields in page.entries:
