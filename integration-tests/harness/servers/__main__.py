@@ -1,10 +1,23 @@
-"""Fetch every server and print its version, so that no test waits for a download."""
+"""Fetch the servers and print their versions, so that no test waits for a download."""
 
 from __future__ import annotations
 
+import argparse
 import sys
 
-from harness.servers import kafka, minio, mysql, nginx, pgbouncer, postgresql, schema_registry
+from harness.servers import (
+    kafka,
+    minio,
+    mosquitto,
+    mysql,
+    nats,
+    nginx,
+    pgbouncer,
+    postgresql,
+    rabbitmq,
+    redis,
+    schema_registry,
+)
 from harness.servers.programs import ServerUnavailableError, servers_are_required
 
 SERVERS = {
@@ -16,12 +29,22 @@ SERVERS = {
     "MinIO": minio.version,
     "nginx": nginx.version,
 }
+QUEUES = {
+    "NATS": nats.version,
+    "RabbitMQ": rabbitmq.version,
+    "Redis": redis.version,
+    "Mosquitto": mosquitto.version,
+}
+"""Only `long` tests use these."""
 
 
 def main() -> int:
     """Return the exit code: 1 if a server is required and unavailable."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--long", action="store_true", help="Also fetch the message queues.")
+    servers = SERVERS | QUEUES if parser.parse_args().long else SERVERS
     is_complete = True
-    for name, version in SERVERS.items():
+    for name, version in servers.items():
         try:
             print(name, version(), flush=True)
         except ServerUnavailableError as error:
