@@ -60,12 +60,12 @@ def test_the_recipe_runs_and_recovers_from_a_lost_slot(
             with closing(sqlite3.connect(tmp_path / "shop.sqlite", timeout=60)) as copy:
                 copy.execute("CREATE UNIQUE INDEX last_digit ON orders (id % 10)")
                 db.execute("INSERT INTO orders VALUES (12)")
-                wait_for(lambda: "UNIQUE" in conveyor("dlq list shop-copy -o json"))
+                wait_for(lambda: "UNIQUE" in conveyor("dlq ls shop-copy -o json"))
                 db.execute("DELETE FROM orders WHERE id = 12; INSERT INTO orders VALUES (5)")
                 wait_for(lambda: 5 in copied())
                 copy.execute("DROP INDEX last_digit")
             conveyor("dlq redrive shop-copy")
-            wait_for(lambda: "may have been deleted" in conveyor("dlq list shop-copy -o json"))
+            wait_for(lambda: "may have been deleted" in conveyor("dlq ls shop-copy -o json"))
 
             (drop,) = re.findall(r"SELECT pg_drop\S+", conveyor("pause shop-copy"))
             wait_for(lambda: not db.execute("TABLE pg_stat_replication").rowcount)
