@@ -77,6 +77,7 @@ STATEMENTS = {
     Effect.SCHEMA: [
         "ALTER TABLE t ADD c INT DEFAULT NULL COMMENT 'NOT NULL'",
         "/*!40000 ALTER TABLE `t` DISABLE KEYS */",
+        "ALTER TABLE t ADD c TIMESTAMP(3) NULL",
         "ALTER TABLE t RENAME INDEX a TO b",
         "ALTER TABLE t DROP INDEX a, ADD INDEX a (b)",
     ],
@@ -85,6 +86,7 @@ STATEMENTS = {
         "SET STATEMENT lock_wait_timeout=1 FOR ALTER TABLE t ADD c TEXT DEFAULT 'x'",
         "ALTER TABLE t RENAME COLUMN a TO b",
         "ALTER TABLE t DROP c, ADD c INT",
+        "ALTER TABLE t ADD c TIMESTAMP(3)",
     ],
     Effect.REMOVAL: [
         "RENAME TABLE t TO old, new TO t",
@@ -100,3 +102,37 @@ STATEMENTS = {
 def test_statements_are_classified(effect):
     for text in STATEMENTS[effect]:
         assert Statement(text, "shop").effect(("shop", "t")) is effect, text
+
+
+@few
+@given(st.text("a`',( é", min_size=2))
+def test_altered_columns_are_recognized(name):
+    altered = Statement(
+        f"ALTER TABLE t DROP COLUMN IF EXISTS `{name.replace('`', '``')}`, DROP INDEX i, "
+        "ADD (B DECIMAL(4,2), c INT), CHANGE d e INT, RENAME COLUMN f TO g, CHANGE h H INT",
+        "shop",
+    ).columns()
+    assert (altered.added, altered.removed) == (set("bceg"), {name, "d", "f"})
+    assert altered.modified == {"h"}
+
+
+def test_only_changes_of_the_key_redefine_it():
+    def redefines(clause, kind="integer"):
+        return Statement(f"ALTER TABLE t {clause}", "shop").redefines_key({"Id": kind})
+
+    for clause in ("MODIFY ID INT", "CHANGE old id INT", "DROP id", "ADD PRIMARY KEY (a)"):
+        assert redefines(clause), clause
+    for clause in ("MODIFY v INT AFTER id", "ADD INDEX id (id)", "CONVERT TO CHARSET ascii"):
+        assert not redefines(clause), clause
+    assert redefines("CONVERT TO CHARSET ascii", "text")
+
+
+def test_the_largest_position_fits_and_keeps_retired_columns():
+    history = MysqlGtids(",".join(f"{UUID(int=n)}:1-100" for n in range(7)))
+    server = SimpleNamespace(gtids=MysqlGtids, visible=lambda: history, has_logged=lambda _: True)
+    position = Position(None, server, {}.setdefault, 250)
+    position.copied([1, "x" * 393])
+    for n in range(1000):
+        position.retire(3, f"c{n}")
+    resume = OpaquePositions().decode(OpaquePositions().encode(position.value()))
+    assert Position(resume, server, {}.get, 0).may_be_retired(3, "c7")

@@ -2,7 +2,9 @@
 
 import os
 import random
+import re
 from contextlib import closing
+from functools import cached_property
 from uuid import uuid4
 
 import pytest
@@ -26,6 +28,7 @@ class Database:
     def __init__(self, port, sidecar=None):
         self.port, self.sidecar, self.name = port, sidecar, f"d{uuid4().hex[:12]}"
         self.connection = connect(port)
+        self.written = 0
         self.close = self.connection.close
         self.sql(f"CREATE DATABASE {self.name} CHARSET utf8mb4; USE {self.name}")
 
@@ -52,6 +55,29 @@ class Database:
             reader.read(1)
             self.sql("UPDATE t SET v = 'b'")
             return reader.read(2).positions
+
+    @cached_property
+    def sink(self):
+        config = {"url": self.config()["url"], "mode": "changes", "table": "u"}
+        return self.sidecar.start(MysqlSink, config)
+
+    def write(self, result):
+        """Apply a reader's records to the table `u`."""
+        records = [
+            Record(one.payload, key=one.key, headers=dict(one.headers)) for one in result.records
+        ]
+        written = self.sink.write(records, first=self.written)
+        self.written += len(records)
+        assert [one.reason for one in written.dead_letters] == []
+
+    def mirrored(self, script=TABLE):
+        """Like `copied`, and write the row to the table `u`."""
+        self.sql(script)
+        with closing(self.open()) as reader:
+            reader.read(1)
+            self.sql("UPDATE t SET v = 'b'")
+            self.write(result := reader.read(2))
+            return result.positions
 
     def problems(self, **more):
         found = self.sidecar.check(MysqlCdcSource, self.config(**more))
@@ -181,11 +207,7 @@ def test_every_type_is_identical_in_the_snapshot_the_binlog_and_a_copy(db):
     assert copied.records[0].headers[JSON_NULLS] == '["JSON"]'
     assert copied.rows[1]["TIMESTAMP(0)"] == "1970-01-01T18:30:00+00:00"
 
-    sink = db.sidecar.start(MysqlSink, {"url": db.config()["url"], "mode": "changes", "table": "u"})
-    records = [
-        Record(one.payload, key=one.key, headers=dict(one.headers)) for one in logged.records
-    ]
-    assert [one.reason for one in sink.write(records).dead_letters] == []
+    db.write(logged)
     for name in types.keys() - {"JSON"}:
         source, copy = (db.sql(f"SELECT `{name}` FROM {one} ORDER BY id") for one in "tu")
         assert source == copy, name
@@ -251,6 +273,169 @@ def test_old_rows_keep_their_columns_and_a_default_causes_a_new_copy(db):
     row = (6, 1, "c", 7)
     assert changes(db.open(resume).read(6)) == [*before, ("snapshot", *row), ("update", *row)]
     assert changes(db.open(resume, afterAlter="continue").read(5)) == [*before, ("update", *row)]
+
+
+MANY_LABELS = [f"'l{n}'" for n in range(300)]
+EDGE_VALUES = {
+    "emoji enum": ("ENUM('😀','😁') COLLATE utf8mb4_bin", "'😁'"),
+    "emoji set": ("SET('😀','a')", "'😀,a'"),
+    "labels by case": ("ENUM('a','A') COLLATE utf8mb4_bin", "'A'"),
+    "labels by accent": ("SET('e','é') COLLATE utf8mb4_bin", "'é'"),
+    "escaped label": (r"ENUM('a\\b\n','c')", "1"),
+    "utf16 enum": ("ENUM('a','Ж') CHARSET utf16", "2"),
+    "binary enum": ("ENUM('a','b') CHARSET binary", "2"),
+    "long enum": (f"ENUM({','.join(MANY_LABELS)})", "300"),
+    "full set": (f"SET({','.join(MANY_LABELS[:64])})", "'l0,l63'"),
+    "five-byte set": (f"SET({','.join(MANY_LABELS[:33])})", "'l32'"),
+    "empty member": ("SET('a','','b')", "7"),
+    "latin1 tinytext": ("TINYTEXT CHARSET latin1", "REPEAT('€', 255)"),
+    "gbk text": ("TEXT CHARSET gbk", "REPEAT('日', 32767)"),
+    "latin1 varchar": ("VARCHAR(60000) CHARSET latin1", "REPEAT('é', 60000)"),
+    "256-byte char": ("CHAR(64)", "REPEAT('😀', 64)"),
+    "empty char": ("CHAR(0)", "''"),
+    "utf16 ending in 0x20": ("CHAR(3) CHARSET utf16", "'†Ġ'"),
+    "utf16le": ("CHAR(3) CHARSET utf16le", "'😀†'"),
+    "swe7": ("CHAR(3) CHARSET swe7", "'Äö'"),
+    "binary spaces": ("BINARY(3)", "'a  '"),
+    "largest float": ("FLOAT", "3.402823466e38"),
+    "smallest double": ("DOUBLE", "5e-324"),
+    "largest double": ("DOUBLE", "-1.7976931348623157e308"),
+    "scaled double": ("DOUBLE(20,3)", "-1234.567"),
+    "zerofill": ("INT(8) ZEROFILL", "12"),
+    "negative microsecond": ("TIME(6)", "'-00:00:00.000001'"),
+    "last datetime": ("DATETIME(6)", "'9999-12-31 23:59:59.999999'"),
+    "year zero": ("DATETIME(1)", "'0000-01-01 00:00:00.1'"),
+}
+
+
+@pytest.mark.parametrize("case", EDGE_VALUES)
+def test_an_edge_value_is_decoded_and_copied(db, case):
+    declared, value = EDGE_VALUES[case]
+    db.sql(f"CREATE TABLE t (id INT PRIMARY KEY, v {declared})")
+    reader = db.open()
+    reader.read(1)
+    db.sql(f"INSERT INTO t VALUES (1, {value})")
+    logged = reader.read(2)
+    assert logged.rows[1] == db.open().read(1).rows[0]
+    db.write(logged)
+    source, copy = (db.sql(f"SELECT CONVERT(v USING utf8mb4) FROM {one}") for one in "tu")
+    assert source == copy
+
+
+@pytest.mark.parametrize(
+    ("removal", "records"),
+    [
+        ("ALTER TABLE t DROP v", 2),
+        ("ALTER TABLE t RENAME COLUMN v TO w", 3),
+        ("ALTER TABLE t CHANGE V w TEXT", 3),
+        ("CREATE TABLE n (id INT PRIMARY KEY) SELECT 1 id; RENAME TABLE t TO o, n TO t", 3),
+    ],
+)
+def test_a_reused_column_name_inherits_no_values(db, removal, records):
+    resume = db.mirrored()
+    db.sql(removal)
+    with closing(db.open(resume, truncate="ignore")) as reader:
+        reader.read(records - 1)
+        db.sql("INSERT INTO t (id) VALUES (2)")
+        db.write(result := reader.read(records))
+    db.sql("ALTER TABLE t ADD v TEXT")
+    with pytest.raises(Waiting, match=r"column 'v'.*snapshot: initial"):
+        db.open(result.positions, snapshot="never").read(1)
+    db.write(db.open(result.positions).read(3))
+    assert db.sql("SELECT id, v FROM u ORDER BY id") == [(1, None), (2, None)]
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "value"),
+    [
+        ("FLOAT", "DOUBLE", "0.1"),
+        ("DOUBLE(8,2)", "DOUBLE", "0.12345"),
+        ("ENUM('a','b')", "VARCHAR(9)", "'2'"),
+        ("ENUM('5','6')", "ENUM('5','6','1')", "'1'"),
+        ("SET('a','b')", "SET('b','a')", "'b,a'"),
+        ("BINARY(4)", "VARBINARY(4)", "'a'"),
+        ("CHAR(4)", "VARCHAR(4)", "'a '"),
+        ("YEAR", "INT", "5"),
+    ],
+)
+def test_a_copy_with_the_former_type_alters_no_value(db, old, new, value):
+    db.sql(f"CREATE TABLE t (id INT PRIMARY KEY, v {old})")
+    reader = db.open()
+    db.write(reader.read(1))
+    db.sql(f"ALTER TABLE t MODIFY v {new}; INSERT INTO t VALUES (1, {value})")
+    result = reader.read(4)
+    with pytest.raises(Waiting, match="Change its type"):
+        db.write(result)
+    db.sql(f"ALTER TABLE u MODIFY v {new}")
+    del result.records[0]
+    db.write(result)
+    assert db.sql("SELECT v FROM u") == db.sql("SELECT v FROM t")
+
+
+def test_a_new_name_after_a_dropped_column_causes_no_copy(db):
+    resume = db.copied()
+    db.sql("ALTER TABLE t DROP v; ALTER TABLE t ADD w INT; DELETE FROM t")
+    assert changes(db.open(resume).read(3))[2] == ("delete", 1, None)
+
+
+def test_an_alter_of_key_values_waits_or_replaces_the_copy(db):
+    resume = db.mirrored(TABLE.replace("id INT", "id DECIMAL(4,2)").replace("(1,", "(1.26,"))
+    db.sql("ALTER TABLE t MODIFY id DECIMAL(4,1)")
+    for choice in ("stop", "ignore"):
+        with pytest.raises(Waiting, match=r"key of table t.*truncate: apply"):
+            db.open(resume, truncate=choice).read(1)
+    db.write(db.open(resume, truncate="apply").read(2))
+    assert db.sql("SELECT id, v FROM u") == db.sql("SELECT id, v FROM t")
+
+
+def test_a_harmless_alter_of_the_key_can_be_confirmed(db):
+    resume = db.copied()
+    db.sql("ALTER TABLE t MODIFY id BIGINT")
+    with pytest.raises(Waiting) as waiting:
+        db.open(resume).read(1)
+    gtids = re.findall(r"add '(.*?)' to keysUnchangedAt", str(waiting.value))
+    result = db.open(resume, keysUnchangedAt=gtids).read(2)
+    assert changes(result) == [("schema",), ("snapshot", 1, "b")]
+
+
+def test_a_copy_waits_when_the_key_has_other_columns(db):
+    resume = db.mirrored()
+    db.sql("ALTER TABLE t ADD n INT NOT NULL, DROP PRIMARY KEY, ADD PRIMARY KEY (id, n)")
+    db.sql("INSERT INTO t VALUES (1, 'c', 1)")
+    result = db.open(resume, truncate="apply").read(3)
+    with pytest.raises(Waiting, match="no key column"):
+        db.write(result)
+    db.sql("DROP TABLE u")
+    db.write(result)
+    assert db.sql("SELECT id, v, n FROM u") == db.sql("SELECT * FROM t")
+
+
+@pytest.mark.parametrize(("event", "choice"), [("DELETE", "ignore"), ("UPDATE", "ignore-updates")])
+def test_a_cascade_needs_an_opt_in(db, event, choice):
+    resume = db.copied(TABLE.replace("TEXT", "TEXT COMMENT 'no ON DELETE CASCADE here'"))
+    action = f"ON {event} CASCADE"
+    db.sql("CREATE TABLE p (id INT PRIMARY KEY) SELECT 1 id")
+    db.sql(f"ALTER TABLE t ADD CONSTRAINT f FOREIGN KEY (id) REFERENCES p (id) {action}")
+    with pytest.raises(Waiting, match=f"{action}.*cascades: {choice} "):
+        db.open().read(1)
+    assert [one.status for one in db.problems(cascades="ignore")] == ["warning"]
+    assert bool(db.problems(cascades="ignore-updates")) == (event == "DELETE")
+    assert changes(db.open(resume, cascades=choice).read(1)) == [("schema",)]
+    db.sql("ALTER TABLE t DROP FOREIGN KEY f")
+    with pytest.raises(Waiting, match=action):  # It may have changed rows in the meantime.
+        db.open(resume).read(1)
+
+
+def test_statements_are_read_with_the_settings_of_their_session(db):
+    db.sql(TABLE.replace(" t ", " é€ "))
+    reader = db.open(tables=["é€"], truncate="apply")
+    reader.read(1)
+    db.sql("SET sql_mode = NO_BACKSLASH_ESCAPES, auto_increment_increment = 2")
+    db.sql(r"ALTER TABLE é€ ADD d TEXT COMMENT 'c:\', ADD e CHAR DEFAULT 'x'")
+    assert changes(reader.read(3))[2] == ("snapshot", 1, "a", None, "x")
+    db.connection.set_character_set("latin1")
+    db.sql("TRUNCATE `é€`")
+    assert changes(reader.read(4))[3] == ("truncate",)
 
 
 def test_hidden_columns_and_the_old_row(db):
@@ -376,6 +561,8 @@ def test_the_check_names_tables_that_cannot_be_copied_exactly(db):
     for n, (reason, definition) in enumerate(tables.items()):
         db.sql(f"CREATE TABLE t{n} {definition}")
         assert reason in db.problems(tables=[f"t{n}"])[0].message
+        with pytest.raises(Waiting, match=reason):
+            db.open(tables=[f"t{n}"]).read(1)
 
 
 def test_a_position_survives_a_failover_unless_the_replica_lags(tmp_path):

@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated, Literal
 
+from pydantic import BeforeValidator
+
 from conveyor_connectors.cdc.settings import ChangeSource
 from conveyor_connectors.connector import ConnectorType, Finding
-from conveyor_connectors.fields import Flag, Mark, Secret
+from conveyor_connectors.fields import Flag, Mark, Secret, listed
 from conveyor_connectors.sql.settings import MysqlUrl, mysql_address
 from conveyor_connectors.stage import Stage
 
@@ -50,6 +52,15 @@ tables: [customers, orders]"""
     default. `snapshot` emits the table's rows again, and `continue` leaves them as they are
     downstream.
     """
+    cascades: Literal["reject", "ignore-updates", "ignore"] = "reject"
+    """What to do about a foreign key action, such as `ON DELETE CASCADE`, whose changes
+    the binlog omits. `ignore-updates` accepts `ON UPDATE` actions, which is safe if the referenced
+    keys never change. `ignore` accepts all actions, and the destination misses their changes.
+    """
+    keys_unchanged_at: Annotated[tuple[str, ...], BeforeValidator(listed), Mark.ADVANCED] = ()
+    """The GTIDs of `ALTER TABLE` statements that redefined a key without changing its values, as
+    from `INT` to `BIGINT`. The source waits at such a statement and reports its GTID.
+    """
     before: Annotated[Flag, Mark.ADVANCED] = False
     """Put the old row of an update into the header `conveyor-before`. Transforms that mask fields
     do not mask it.
@@ -72,4 +83,4 @@ tables: [customers, orders]"""
         """Check the server's settings, the user's privileges and the tables."""
         from conveyor_connectors.cdc.mysql.checks import check_source  # noqa: PLC0415
 
-        return check_source(self.backend(stage), self.tables)
+        return check_source(self.backend(stage), self)

@@ -15,7 +15,7 @@ from pymysql.constants import ER
 
 from conveyor_connectors.cdc.mysql import binlog
 from conveyor_connectors.cdc.mysql.changes import Changes
-from conveyor_connectors.cdc.mysql.checks import findings
+from conveyor_connectors.cdc.mysql.checks import explained, findings
 from conveyor_connectors.cdc.mysql.lag import Progress
 from conveyor_connectors.cdc.mysql.position import SEEK, Keep, Position
 from conveyor_connectors.cdc.mysql.server import Server
@@ -42,8 +42,8 @@ def capture(
     """Yield what the source emits, in batches. An idle server causes empty ones."""
     try:
         with closing(Server(backend)) as server:
-            for finding in findings(server, config.tables):
-                message = f"{finding.subject}: {finding.message}. Fix: {finding.remedy}"
+            for finding in findings(server, config):
+                message = explained(finding)
                 if finding.status == "error":
                     raise Busy(message)
                 if finding.status == "warning":

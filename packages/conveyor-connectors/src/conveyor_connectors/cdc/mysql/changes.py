@@ -10,8 +10,10 @@ from uuid import UUID
 
 from conveyor_connectors.cdc.mysql import binlog
 from conveyor_connectors.cdc.mysql.binlog import Event
+from conveyor_connectors.cdc.mysql.checks import check_cascades, check_definition, explained
 from conveyor_connectors.cdc.mysql.gtids import TAGGED
 from conveyor_connectors.cdc.mysql.position import SEEK, Position
+from conveyor_connectors.cdc.mysql.query_event import read_statement
 from conveyor_connectors.cdc.mysql.server import Server
 from conveyor_connectors.cdc.mysql.statements import Effect, Statement
 from conveyor_connectors.cdc.mysql.table_map import TableMap
@@ -34,8 +36,10 @@ _UNSUPPORTED = {
     40: "a transaction was logged with binlog_transaction_compression",
     42: TAGGED,
     **dict.fromkeys(range(165, 172), "an event was logged with log_bin_compress"),
+    **{code: f"event type {code} is unknown" for code in (*range(43, 160), *range(172, 256))},
 }
 _STANDALONE, _PREPARED_XA = 1, 64
+_ANY_COLUMN = ""
 
 
 @dataclass(slots=True)
@@ -50,6 +54,7 @@ class _Transaction:
     tables: dict[int, tuple[TableMap, Records] | None] = field(default_factory=dict)
     savepoints: dict[str, int] = field(default_factory=dict)
     to_copy: set[int] = field(default_factory=set)
+    retired: set[tuple[int, str]] = field(default_factory=set)
 
 
 class Changes:
@@ -107,6 +112,8 @@ class Changes:
         self._position.commit(ended.gtid)
         for index in ended.to_copy:
             self._position.set_copy(index, is_needed=True)
+        for index, column in ended.retired:
+            self._position.retire(index, column)
 
     def _map(self, data: Buffer) -> None:
         number, _ = data.integer(6), data.take(2)
@@ -164,12 +171,7 @@ class Changes:
         yield record, self._position.value()
 
     def _query(self, event: Event) -> Iterator[object]:
-        data, current = event.body, self._open
-        data.take(8)
-        size, _, status_size = data.integer(1), data.take(2), data.integer(2)
-        data.take(status_size + 13 * (event.code == binlog.LOAD_QUERY))
-        database, text = data.take(size + 1)[:-1].decode(), data.read().decode(errors="replace")
-        statement = Statement(self._server.folded(text), self._server.folded(database))
+        statement, current = read_statement(event, self._server), self._open
         shape = statement.shape
         if shape.startswith(("BEGIN ", "XA START ")) or shape.endswith(" START TRANSACTION "):
             current.is_standalone, current.is_xa = False, shape.startswith("XA ")
@@ -200,10 +202,59 @@ class Changes:
                 f"{self._open.gtid}. Set truncate: apply to delete them downstream, or truncate: "
                 "ignore to keep them"
             )
-        table.refresh()
-        self._maps.pop(table.name, None)
+        key = {name: table.columns[name].kind for name in table.key}
+        self._refresh(table, statement)
+        if statement.redefines_key(key | {name: table.columns[name].kind for name in table.key}):
+            effect = self._after_key_change(table, effect)
         empties = effect is Effect.REMOVAL and config.truncate == "apply"
+        if not empties and self._reuses_column(index, statement):
+            effect = Effect.VALUES if effect is Effect.SCHEMA else effect
+        if verb == "ALTER":
+            self._open.retired.update((index, one) for one in statement.columns().removed)
+        if effect is Effect.REMOVAL and not empties and verb != "TRUNCATE":
+            self._open.retired.add((index, _ANY_COLUMN))  # A replacement may lack any column.
         yield from self._change(table.records(), "truncate" if empties else "schema")
         copies = empties or (config.snapshot == "initial" and config.after_alter == "snapshot")
         if copies and effect is not Effect.SCHEMA and verb != "TRUNCATE":
             self._open.to_copy.add(index)
+
+    def _refresh(self, table: CapturedTable, statement: Statement) -> None:
+        """The statement is checked too, because its foreign key may have been dropped since."""
+        table.refresh()
+        self._maps.pop(table.name, None)
+        for finding in (
+            check_cascades(statement, table, self._config),
+            check_definition(self._server, table, self._config),
+        ):
+            if finding and finding.status == "error":
+                raise Busy(explained(finding))
+
+    def _after_key_change(self, table: CapturedTable, effect: Effect) -> Effect:
+        """A new copy alone would leave the rows with the old keys downstream."""
+        gtid = self._open.gtid
+        if gtid in self._config.keys_unchanged_at:
+            return effect
+        if self._config.truncate == "apply":
+            return Effect.REMOVAL
+        raise Busy(
+            f"ALTER TABLE has redefined the key of table {table.name}, so rows with old keys may "
+            "remain downstream. Set truncate: apply to empty the table there and copy it again. "
+            f"If no key value has changed, as from INT to BIGINT, add '{gtid}' to keysUnchangedAt"
+        )
+
+    def _reuses_column(self, index: int, statement: Statement) -> bool:
+        """Sinks never drop a column, so a new one would inherit the values of its namesake."""
+        altered, config = statement.columns(), self._config
+        reused = [
+            name
+            for name in sorted(altered.added)
+            if name in altered.removed
+            or any(self._position.may_be_retired(index, one) for one in (name, _ANY_COLUMN))
+        ]
+        if reused and config.snapshot != "initial" and config.after_alter == "snapshot":
+            raise Busy(
+                f"the new column {reused[0]!r} of table {self._tables[index].name} may have the "
+                "name of an earlier one, whose values remain downstream. Set snapshot: initial to "
+                "copy the table, or correct the column there and set afterAlter: continue"
+            )
+        return bool(reused)

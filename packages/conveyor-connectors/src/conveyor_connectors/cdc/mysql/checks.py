@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import closing
+from typing import TYPE_CHECKING
 
 import pymysql
 from pymysql.constants import ER
 
 from conveyor_connectors.cdc.mysql.binlog import read_events
 from conveyor_connectors.cdc.mysql.server import Server
+from conveyor_connectors.cdc.mysql.statements import Statement
 from conveyor_connectors.cdc.mysql.tables import CapturedTable
 from conveyor_connectors.connector import Finding
 from conveyor_connectors.sql.dialects.mysql import outcome_of
 from conveyor_connectors.sql.dialects.mysql_database import MysqlBackend
 from conveyor_connectors.sql.reading.plan import UnusableTable
+
+if TYPE_CHECKING:
+    from conveyor_connectors.sources.mysql_cdc import MysqlCdcSource
 
 _DAY_S = 86_400
 _REQUIRED = {
@@ -29,27 +33,26 @@ _REQUIRED = {
     "gtid_mode": "ON",
 }
 _GTID_MODES = ["OFF", "OFF_PERMISSIVE", "ON_PERMISSIVE", "ON"]
-_CASCADE = re.compile(r"ON (DELETE|UPDATE) (CASCADE|SET NULL)")
 
 
-def check_source(backend: MysqlBackend, tables: Sequence[str]) -> list[Finding]:
+def check_source(backend: MysqlBackend, config: MysqlCdcSource) -> list[Finding]:
     """Connect and check, without changing anything."""
     try:
         with closing(Server(backend)) as server:
             return [
                 Finding("login", "ok", f"connected to {backend.label}"),
-                *findings(server, tables),
+                *findings(server, config),
             ]
     except pymysql.Error as error:
         raise outcome_of(error) from None
 
 
-def findings(server: Server, tables: Sequence[str]) -> Iterator[Finding]:
+def findings(server: Server, config: MysqlCdcSource) -> Iterator[Finding]:
     """Check the settings, the privileges and the tables."""
     yield from _settings(server)
     yield from _risks(server)
     databases = set()
-    for name in tables:
+    for name in config.tables:
         if missing := server.session.inspect(name, ["SELECT"])[1]:
             yield from missing
             continue
@@ -59,8 +62,13 @@ def findings(server: Server, tables: Sequence[str]) -> Iterator[Finding]:
             yield error.finding
         else:
             databases.add(table.place[0])
-            yield _definition(server, table)
+            yield check_definition(server, table, config)
     yield from _binlog(server, databases)
+
+
+def explained(finding: Finding) -> str:
+    """Return a finding as one message."""
+    return f"{finding.subject}: {finding.message}. Fix: {finding.remedy}"
 
 
 def _set(server: Server, name: str, *values: object) -> str:
@@ -98,18 +106,38 @@ def _risks(server: Server) -> Iterator[Finding]:
         yield Finding(name, "warning", message, f"add {name} to my.cnf, and restart the server")
 
 
-def _definition(server: Server, table: CapturedTable) -> Finding:
-    """`information_schema` hides foreign keys from a user who can only read."""
+def check_definition(server: Server, table: CapturedTable, config: MysqlCdcSource) -> Finding:
+    """Check a table. `information_schema` hides foreign keys from a user who can only read."""
     subject = f"table {table.name}"
     created = server.query(f"SHOW CREATE TABLE {server.session.table_sql(table.name)}")[0][1]
     if " WITH SYSTEM VERSIONING" in created.rpartition("\n) ")[2]:
         message = "system-versioned tables are not supported"
         return Finding(subject, "error", message, "use connector/mysql")
-    if found := _CASCADE.search(created):
-        message = f"the binlog lacks the changes that {found[0]} makes to this table"
+    if finding := check_cascades(Statement(created, ""), table, config):
+        return finding
+    return Finding(subject, "ok", f"captured by {', '.join(table.key)}")
+
+
+def check_cascades(
+    statement: Statement, table: CapturedTable, config: MysqlCdcSource
+) -> Finding | None:
+    """Report the foreign key actions that a statement defines."""
+    on_delete = statement.cascade("DELETE")
+    action = on_delete or statement.cascade("UPDATE")
+    if not action or (config.cascades == "ignore-updates" and not on_delete):
+        return None
+    subject = f"table {table.name}"
+    message = f"the binlog lacks the changes that {action} makes to this table"
+    if config.cascades == "ignore":
         remedy = "change these rows explicitly, or repeat the action in the destination"
         return Finding(subject, "warning", message, remedy)
-    return Finding(subject, "ok", f"captured by {', '.join(table.key)}")
+    choice = (
+        "ignore if the destination may miss these changes"
+        if on_delete
+        else "ignore-updates if the referenced keys never change"
+    )
+    remedy = f"set cascades: {choice}, or remove the action and start with a new snapshot"
+    return Finding(subject, "error", message, remedy)
 
 
 def _binlog(server: Server, databases: set[str]) -> Iterator[Finding]:

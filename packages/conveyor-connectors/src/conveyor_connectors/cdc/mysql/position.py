@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import time
+import zlib
 from collections.abc import Callable
 from typing import Any
 
@@ -16,6 +17,7 @@ from conveyor_sdk import Reject
 FORMAT = 1
 GTID_CHARS_MAX = 300
 KEY_BYTES_MAX = 400
+RETIRED_BITS = 160
 SEEK = "Empty the destination, and run `conveyor seek PIPELINE --to start` for a new snapshot"
 
 Keep = Callable[[str, str | None], str | None]
@@ -35,6 +37,7 @@ class Stored(msgspec.Struct, array_like=True):
         count: The number of its changes that were emitted.
         uncopied: A hexadecimal bit mask of the tables to copy before the next transaction.
         after: A checksum of the first such table's key columns, and the last key that was copied.
+        retired: A hexadecimal Bloom filter of the names of dropped and renamed columns.
     """
 
     format: int
@@ -46,6 +49,7 @@ class Stored(msgspec.Struct, array_like=True):
     count: int = 0
     uncopied: str = "0"
     after: list[Any] = []
+    retired: str = "0"
 
 
 class Position:
@@ -112,6 +116,14 @@ class Position:
         if len(ascii(after)) <= KEY_BYTES_MAX:
             self.stored.after = after
 
+    def retire(self, index: int, column: str) -> None:
+        """Record that a table has lost a column, whose values remain downstream."""
+        self.stored.retired = f"{int(self.stored.retired, 16) | _bits(index, column):x}"
+
+    def may_be_retired(self, index: int, column: str) -> bool:
+        """Return whether a table may have had such a column. Only false is certain."""
+        return not _bits(index, column) & ~int(self.stored.retired, 16)
+
     def _store_gtids(self) -> None:
         """Each former primary leaves a part in the set, which never changes again."""
         self.stored.gtids = str(self._recent)
@@ -120,3 +132,8 @@ class Position:
             name = hashlib.sha256(text.encode()).hexdigest()[:24]
             self._keep(name, text)
             self.stored.base, self.stored.gtids, self._recent = name, "", self._parse("")
+
+
+def _bits(index: int, column: str) -> int:
+    high, low = divmod(zlib.crc32(ascii((index, column)).encode()), RETIRED_BITS)
+    return 1 << high % RETIRED_BITS | 1 << low

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
 from enum import Enum, auto
 
 _TOKEN = re.compile(
     r"""/\*M?!\d*|\*/|/\*.*?(?:\*/|$)|(?:--\s|\#)[^\n]*"""
-    r"""|(`(?:[^`]|``)*+`|"(?:[^"\\]|\\.|"")*+"|'(?:[^'\\]|\\.|'')*+'|[\w$]+|\S)""",
+    r"""|(`(?:[^`]|``)*+`|"(?:[^"\\]|\\.|"")*+"|'(?:[^'\\]|\\.|'')*+'|[\w$\x80-\uffff]+|\S)""",
     re.DOTALL,
 )
+_TOKEN_WITHOUT_ESCAPES = re.compile(_TOKEN.pattern.replace(r"\\]|\\.", "]"), re.DOTALL)
 _ALTER = re.compile(r"ALTER (ONLINE )?(IGNORE )?TABLE (IF EXISTS )?")
 _REPLACE = re.compile(r"TRUNCATE (TABLE )?|CREATE OR REPLACE TABLE ")
 _DATABASE = re.compile(r"(DROP|CREATE OR REPLACE) (DATABASE|SCHEMA) (IF EXISTS )?")
@@ -21,7 +24,14 @@ _REMOVES = re.compile(
 _REWRITES = re.compile(
     r" (MODIFY|CHANGE|CONVERT|RENAME COLUMN) | DROP (?!(INDEX|KEY|FOREIGN|CONSTRAINT) ).* ADD "
 )
-_FILLS = re.compile(r" ADD .* (DEFAULT(?! NULL )|NOT NULL|AS|AUTO_INCREMENT|SERIAL|PRIMARY) ")
+_FILLS = re.compile(
+    r" ADD .* (DEFAULT(?! NULL )|NOT NULL|AS|AUTO_INCREMENT|SERIAL|PRIMARY"
+    r"|TIMESTAMP(?!( \( \d \))? NULL )) "  # Older servers give a TIMESTAMP an implicit default.
+)
+_CLAUSE = re.compile(
+    r"(?<= )(ADD|DROP|MODIFY|CHANGE|RENAME(?= COLUMN )) (?=((?:COLUMN )?(?:IF (?:NOT )?EXISTS )?))"
+    r"(?!(?:INDEX|KEY|UNIQUE|PRIMARY|FOREIGN|CONSTRAINT|CHECK|DEFAULT|PARTITION) )"
+)
 
 
 class Effect(Enum):
@@ -38,6 +48,15 @@ class Effect(Enum):
     """It is a write in statement format."""
 
 
+@dataclass(slots=True)
+class AlteredColumns:
+    """The columns that an `ALTER TABLE` names, in lower case. A rename removes one and adds one."""
+
+    added: set[str] = field(default_factory=set)
+    removed: set[str] = field(default_factory=set)
+    modified: set[str] = field(default_factory=set)
+
+
 class Statement:
     """A logged statement, with the default database of its session.
 
@@ -45,8 +64,9 @@ class Statement:
         shape: The tokens in upper case, each followed by a space, with `?` for quoted ones.
     """
 
-    def __init__(self, text: str, database: str) -> None:
-        tokens = list(filter(None, _TOKEN.findall(text)))
+    def __init__(self, text: str, database: str, *, has_escapes: bool = True) -> None:
+        pattern = _TOKEN if has_escapes else _TOKEN_WITHOUT_ESCAPES
+        tokens = list(filter(None, pattern.findall(text)))
         words = ["?" if one[0] in "`\"'" else one.upper() for one in tokens]
         has_prefix = words[:2] == ["SET", "STATEMENT"] and "FOR" in words
         first = words.index("FOR") + 1 if has_prefix else 0
@@ -79,6 +99,49 @@ class Statement:
             return Effect.NONE
         names = [self._name_after(found)] if found else map(self._name, range(len(self.tokens)))
         return effect if table in names else Effect.NONE
+
+    def cascade(self, event: str) -> str | None:
+        """Return the first foreign key action that changes rows on `DELETE` or on `UPDATE`."""
+        found = re.search(f" (ON {event} (CASCADE|SET NULL)) ", self.shape)
+        return found[1] if found else None
+
+    def columns(self) -> AlteredColumns:
+        """Return the altered columns."""
+        altered = AlteredColumns()
+        for found in _CLAUSE.finditer(self.shape):
+            verb, at = found[1], self.shape.count(" ", 0, found.end(2))
+            name, second, third, *_ = *map(str.lower, self.tokens[at : at + 3]), "", "", ""
+            if verb == "ADD":
+                altered.added.update(self._listed(at) if name == "(" else [name])
+            elif verb == "DROP":
+                altered.removed.add(name)
+            elif (new := {"MODIFY": name, "CHANGE": second, "RENAME": third}[verb]) == name:
+                altered.modified.add(name)
+            else:
+                altered.removed.add(name)
+                altered.added.add(new)
+        return altered
+
+    def redefines_key(self, key: Mapping[str, str]) -> bool:
+        """Return whether the statement may change a key, given as the kind of each column."""
+        if not _ALTER.match(self.shape):
+            return False
+        altered = self.columns()
+        named = altered.added | altered.removed | altered.modified
+        converts = " CONVERT TO " in self.shape and not {"text", "binary"}.isdisjoint(key.values())
+        return converts or " PRIMARY KEY " in self.shape or any(one.lower() in named for one in key)
+
+    def _listed(self, start: int) -> Iterator[str]:
+        """Yield the first token of each item of a list in parentheses."""
+        depth = 0
+        for word, following in zip(
+            self.shape.split(" ")[start:], self.tokens[start + 1 :], strict=False
+        ):
+            depth += (word == "(") - (word == ")")
+            if not depth:
+                return
+            if depth == 1 and word in ("(", ","):
+                yield following.lower()
 
     def _name_after(self, start: re.Match[str]) -> tuple[str, str]:
         return self._name(start[0].count(" "))

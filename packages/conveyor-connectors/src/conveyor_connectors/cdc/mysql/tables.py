@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from conveyor_connectors.cdc.mysql.native_types import native_types
 from conveyor_connectors.cdc.mysql.server import Server, from_utf8
 from conveyor_connectors.cdc.snapshot import fetch_page
 from conveyor_connectors.change_records import (
@@ -61,6 +62,8 @@ class CapturedTable:
         self._table: Table = table
         self.key = table.key
         self.columns = {name: self._captured(one) for name, one in table.columns.items()}
+        described = self._server.query(f"SHOW FULL COLUMNS FROM {table.sql}")
+        self._native = native_types(table, {row[0]: row[2] for row in described})
 
     def page(self, after: Place | None, rows: int) -> list[tuple[list[Any], Place]]:
         """Return the rows that follow a key, each with its own key."""
@@ -91,7 +94,7 @@ class CapturedTable:
         if self._table.is_unique(key) and {one.name for one in columns}.issuperset(self.key):
             key = self.key  # Without a primary key, the server may choose another unique index.
         native = {
-            one.name: "json" if one.kind == "json" else current.declared
+            one.name: "json" if one.kind == "json" else self._native[one.name]
             for one in columns
             if (current := self.columns.get(one.name))
             and current.portable_type == one.portable_type

@@ -19,6 +19,7 @@ import pymysql
 
 from conveyor_connectors.connector import Finding
 from conveyor_connectors.sql.dialects.base import CHECK_HINT, Columns, Session
+from conveyor_connectors.sql.dialects.mysql_coercion import LABEL, coerces
 from conveyor_connectors.sql.dialects.replay import WriteLog
 from conveyor_connectors.sql.schema import Column, Index, Table, name_parts
 from conveyor_connectors.sql.writing.arrays import listed, plain_rows
@@ -52,10 +53,9 @@ _REJECTED = frozenset(
 )
 _DENIED = frozenset({1044, 1142, 1143})
 _DUPLICATE_COLUMN, _NO_TABLE, _WRONG_PASSWORD = 1060, 1146, 1045
-_LABEL = r"'(?:[^'\\]|''|\\[^'])*'"
 _TYPE = re.compile(
     r"([a-z0-9]+)(?:\([0-9]+(?:,[0-9]+)?\))?(?: unsigned)?(?: zerofill)?"
-    rf"|(enum|set)\({_LABEL}(?:,{_LABEL})*\)"
+    rf"|(enum|set)\({LABEL}(?:,{LABEL})*\)"
 )
 _SPATIAL = re.compile("geom|point|linestring|polygon")
 _MARIADB_TYPES = ("uuid", "inet4", "inet6")
@@ -213,9 +213,16 @@ class MysqlSession(Session):
             return None  # A key needs a length.
         if not column.is_nullable and base.endswith("char"):
             declared += f" COLLATE {self._exact if base == 'varchar' else 'utf8mb4_bin'}"
+        labels = re.findall(LABEL, declared.lower())
+        if not declared.isascii() or len(set(labels)) < len(labels):
+            declared += " COLLATE utf8mb4_bin"  # Labels may differ only in case or accents.
         if column.is_nullable and base == "timestamp":
             declared += " NULL"  # Older servers would replace a null with the current time.
         return replace(column, declared=declared)
+
+    def coerces(self, column: Column, native: str) -> bool:
+        """See `Session`."""
+        return coerces(column.declared, native)
 
     def mirrored(self, column: Column, portable_type: str) -> Column:
         """See `Session`. A TINYINT(1) can hold 5, a TIME 838 hours, and a date zeros."""
