@@ -146,6 +146,10 @@ class Session(ABC):
         """Return a planned column with a source's type, or None if that is not a known type."""
         return None
 
+    def coerces(self, column: Column, native: str) -> bool:
+        """Return whether the server would silently alter values of a source's type in a column."""
+        return False
+
     def mirrored(self, column: Column, portable_type: str) -> Column:
         """Return a column that has its source's type, so that it takes values such as infinity."""
         return column
