@@ -123,7 +123,10 @@ class _Copy:
                     f" {name!r}. Add the other column, or rename one with connector/map"
                 )
             column, native = table.columns[name], self._native.get(field, "")
-            if _alters_values(column, portable, native) and not spelling(field, config.types):
+            alters = _alters_values(column, portable, native) or self._session.coerces(
+                column, native
+            )
+            if alters and not spelling(field, config.types):
                 raise Busy(
                     f"table {config.table}: column {name!r} is {column.declared}, but"
                     f" {native or portable} in the source. Change its type with ALTER TABLE, or"
