@@ -1,0 +1,1 @@
+"""SQL stages: DuckDB queries over streams."""

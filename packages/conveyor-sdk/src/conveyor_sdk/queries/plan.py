@@ -1,0 +1,118 @@
+"""The plan of a query: which parts DuckDB runs on which rows, and when.
+
+A plan is a list of nodes, each after the nodes that it reads. A node's SQL is a part of the user's
+query in which the streams are replaced by the names of other nodes.
+
+Some columns of a node's output follow event time. The *frontier* of such a column is a value below
+which no future row falls. An input's frontier is the watermark. DuckDB computes the others from
+it, by applying the query's own expressions: no future row has a bucket before that of the
+watermark. A window is therefore complete when its bucket is below the frontier, whatever its
+length, origin and time zone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+
+@dataclass(frozen=True, slots=True)
+class Time:
+    """A value that follows event time.
+
+    Attributes:
+        node: The node from whose output it is computed.
+        column: The time column in that output.
+        value: A SQL expression in the column `t` that computes it.
+        bound: A SQL expression in `t` that is at most `value` for `t` and every later time.
+    """
+
+    node: str
+    column: str
+    value: str = "t"
+    bound: str = "t"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Node:
+    """A relation that grows as input arrives.
+
+    Attributes:
+        name: The table name under which other nodes read it. Stored rows have this name too.
+        times: The time columns of its output that are used. The frontier of each is the least
+            `bound`, applied to the earliest time that the node has yet to process.
+    """
+
+    name: str
+    times: Mapping[str, tuple[Time, ...]] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Input(Node):
+    """The rows of an upstream stage.
+
+    Attributes:
+        stream: `input`, or the stage's ID.
+        event_time: The column that must be the rows' event time, if the query depends on one.
+        columns: The lower-case names of the columns that the query may use, or None for all.
+    """
+
+    stream: str
+    event_time: str | None
+    columns: frozenset[str] | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Rowwise(Node):
+    """SQL whose result is the same however its inputs are divided, so it runs on each batch."""
+
+    inputs: tuple[str, ...]
+    sql: str
+
+
+@dataclass(frozen=True, slots=True)
+class Partials:
+    """An aggregation in three steps. `merge` and `finish` read the table `$partials`.
+
+    Attributes:
+        start: Reduces input rows to partial results.
+        merge: Reduces partial results to one for each group, with the same columns.
+        finish: Computes the output from merged partial results.
+        keys: The columns of the partial results that identify a group.
+    """
+
+    start: str
+    merge: str
+    finish: str
+    keys: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Windowed(Node):
+    """SQL that combines only rows of the same window, so it runs on complete windows.
+
+    Attributes:
+        windows: The value that assigns a row to its window, for each input.
+        partials: Replaces `sql` and the stored rows, if all aggregates are decomposable. Its first
+            key is the window.
+    """
+
+    windows: tuple[Time, ...]
+    sql: str
+    partials: Partials | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """A query as nodes. The last one is the result.
+
+    Attributes:
+        query: The user's text.
+        key: The result's column that becomes the record key, if any.
+        event_time: The result's column that becomes the event time, if any.
+    """
+
+    query: str
+    nodes: tuple[Node, ...]
+    key: str = ""
+    event_time: str = ""
