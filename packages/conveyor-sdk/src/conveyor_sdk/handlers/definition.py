@@ -75,6 +75,7 @@ class Service:
         needs_partition_order: Set it with `needs_order` if the edges need `order: partition`.
         needs_stable_offsets: Set it to make the stage wait unless every upstream source has stable
             offsets.
+        needs_upstream: Set it to have each input name the stage that sent it.
         config: Converts a stage's `config`, if the handler has a `config` parameter.
     """
 
@@ -82,6 +83,7 @@ class Service:
     needs_order = False
     needs_partition_order = False
     needs_stable_offsets = False
+    needs_upstream = False
 
     def __init__(self, function: Callable[..., typing.Any], options: Options) -> None:
         written = _written(function)
@@ -167,6 +169,7 @@ class Service:
             needs_order=self.needs_order,
             needs_partition_order=self.needs_partition_order,
             needs_stable_offsets=self.needs_stable_offsets,
+            needs_upstream=self.needs_upstream,
         )
         if self.timeout is not None:
             description.call_timeout.FromTimedelta(timedelta(seconds=self.timeout))

@@ -22,6 +22,7 @@ from conveyor_sdk.carrier import (
 )
 from conveyor_sdk.carrier.dead_letter_routes import is_dead_letter, reason_and_detail
 from conveyor_sdk.carrier.edge_selection import select_for_edges
+from conveyor_sdk.carrier.upstream import with_upstream
 from conveyor_sdk.errors import CodecError, SdkError
 from conveyor_sdk.handlers.calls.called_service import CalledService
 from conveyor_sdk.handlers.calls.record_requests import SinkRequest, TransformRequest
@@ -121,6 +122,8 @@ class Stages:
         for number, places in select_for_edges(frame, routes, stage.edges) if frame.count else ():
             edge, part = stage.edges[number], frame if places is None else frame.select(places)
             unrouted = set() if places is None else unrouted.difference(places)
+            if edge.to.service is not None and edge.to.service.needs_upstream:
+                part = with_upstream(part, stage.name)
             await self._deliver(edge.to, in_order(part, edge.order))
         self._under_way.filtered += frame.rows_at(unrouted)
 

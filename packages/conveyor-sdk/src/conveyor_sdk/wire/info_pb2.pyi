@@ -239,6 +239,7 @@ class ServiceDescription(_message.Message):
     USES_LOCAL_PATHS_FIELD_NUMBER: _builtins.int
     NEEDS_STABLE_OFFSETS_FIELD_NUMBER: _builtins.int
     NEEDS_PARTITION_ORDER_FIELD_NUMBER: _builtins.int
+    NEEDS_UPSTREAM_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """The name that manifests refer to."""
     kind: Global___Kind.ValueType
@@ -312,6 +313,8 @@ class ServiceDescription(_message.Message):
     """Transforms and sinks only: the stage waits unless every upstream source has stable offsets."""
     needs_partition_order: _builtins.bool
     """With `needs_order`: the order of each key is not enough, and the edges need `order: partition`."""
+    needs_upstream: _builtins.bool
+    """Transforms only: the sidecar sets `Record.upstream`, and dead letters keep it."""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
@@ -362,10 +365,11 @@ class ServiceDescription(_message.Message):
         uses_local_paths: _builtins.bool = ...,
         needs_stable_offsets: _builtins.bool = ...,
         needs_partition_order: _builtins.bool = ...,
+        needs_upstream: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["call_timeout", b"call_timeout", "prepared_timeout", b"prepared_timeout"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_tables", b"accepts_tables", "advances_when_idle", b"advances_when_idle", "batch_bytes_max", b"batch_bytes_max", "batch_records_max", b"batch_records_max", "bounded", b"bounded", "call_timeout", b"call_timeout", "commit_marks", b"commit_marks", "concurrency_max", b"concurrency_max", "config_digest", b"config_digest", "database", b"database", "database_problem", b"database_problem", "hears_early", b"hears_early", "hears_of_end", b"hears_of_end", "idempotent", b"idempotent", "kind", b"kind", "labels", b"labels", "name", b"name", "needs_order", b"needs_order", "needs_partition_order", b"needs_partition_order", "needs_stable_offsets", b"needs_stable_offsets", "no_partitions", b"no_partitions", "origin", b"origin", "partitions", b"partitions", "prepared_timeout", b"prepared_timeout", "problem", b"problem", "push", b"push", "stable_offsets", b"stable_offsets", "takes_ticks", b"takes_ticks", "transactional", b"transactional", "uses_local_paths", b"uses_local_paths", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_tables", b"accepts_tables", "advances_when_idle", b"advances_when_idle", "batch_bytes_max", b"batch_bytes_max", "batch_records_max", b"batch_records_max", "bounded", b"bounded", "call_timeout", b"call_timeout", "commit_marks", b"commit_marks", "concurrency_max", b"concurrency_max", "config_digest", b"config_digest", "database", b"database", "database_problem", b"database_problem", "hears_early", b"hears_early", "hears_of_end", b"hears_of_end", "idempotent", b"idempotent", "kind", b"kind", "labels", b"labels", "name", b"name", "needs_order", b"needs_order", "needs_partition_order", b"needs_partition_order", "needs_stable_offsets", b"needs_stable_offsets", "needs_upstream", b"needs_upstream", "no_partitions", b"no_partitions", "origin", b"origin", "partitions", b"partitions", "prepared_timeout", b"prepared_timeout", "problem", b"problem", "push", b"push", "stable_offsets", b"stable_offsets", "takes_ticks", b"takes_ticks", "transactional", b"transactional", "uses_local_paths", b"uses_local_paths", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

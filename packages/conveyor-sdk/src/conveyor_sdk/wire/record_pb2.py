@@ -27,7 +27,7 @@ from google.protobuf import duration_pb2 as google_dot_protobuf_dot_duration__pb
 from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x63onveyor_sdk/wire/record.proto\x12\x13\x63onveyor.service.v1\x1a\x1e\x63onveyor_sdk/wire/tables.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc4\x02\n\x06Record\x12\x0f\n\x07payload\x18\x01 \x01(\x0c\x12\x0b\n\x03key\x18\x02 \x01(\x0c\x12\x0c\n\x04type\x18\x03 \x01(\t\x12\x39\n\x07headers\x18\x04 \x03(\x0b\x32(.conveyor.service.v1.Record.HeadersEntry\x12.\n\nevent_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12-\n\x05table\x18\x06 \x01(\x0b\x32\x1e.conveyor.service.v1.TableInfo\x12\x14\n\x0cskipped_rows\x18\x07 \x03(\r\x12\x12\n\nrow_schema\x18\x08 \x01(\x0c\x12\x1a\n\x12\x65vent_time_lost_by\x18\t \x01(\t\x1a.\n\x0cHeadersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x94\x04\n\x04\x43\x61ll\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\x10\n\x08pipeline\x18\x02 \x01(\t\x12\r\n\x05stage\x18\x03 \x01(\t\x12\x17\n\x0f\x61ssignment_term\x18\x04 \x01(\x04\x12\x0f\n\x07\x61ttempt\x18\x05 \x01(\r\x12\x35\n\x06\x63onfig\x18\x06 \x03(\x0b\x32%.conveyor.service.v1.Call.ConfigEntry\x12\x0f\n\x07sidecar\x18\x07 \x01(\t\x12-\n\twatermark\x18\x08 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12*\n\x07timeout\x18\t \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x13\n\x0bincarnation\x18\n \x01(\x04\x12\x10\n\x08\x64\x61tabase\x18\x0b \x01(\t\x12\r\n\x05seeks\x18\x0c \x01(\x04\x12\x16\n\x0emanifest_stage\x18\r \x01(\t\x12\x1a\n\x12\x64\x65\x61\x64_letter_routes\x18\x14 \x01(\x08\x12\x36\n\x0ctable_output\x18\x15 \x01(\x0e\x32 .conveyor.service.v1.TableOutput\x12\x14\n\x0clast_attempt\x18\x16 \x01(\x08\x12\x10\n\x08pause_ms\x18( \x01(\r\x12\x14\n\x0cpause_reason\x18) \x01(\t\x1a-\n\x0b\x43onfigEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xed\x01\n\x07\x46\x61ilure\x12\r\n\x05index\x18\x01 \x01(\r\x12.\n\x04kind\x18\x02 \x01(\x0e\x32 .conveyor.service.v1.FailureKind\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x0e\n\x06\x64\x65tail\x18\x04 \x01(\t\x12.\n\x0bretry_after\x18\x05 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0e\n\x06shared\x18\x06 \x01(\x08\x12-\n\x04rows\x18\x07 \x03(\x0b\x32\x1f.conveyor.service.v1.RowFailure\x12\x14\n\x0cpauses_stage\x18( \x01(\x08\"4\n\x06\x43redit\x12\x15\n\rrecords_limit\x18\x01 \x01(\x04\x12\x13\n\x0b\x62ytes_limit\x18\x02 \x01(\x04*\xa6\x01\n\x0b\x46\x61ilureKind\x12\x1c\n\x18\x46\x41ILURE_KIND_UNSPECIFIED\x10\x00\x12\x16\n\x12\x46\x41ILURE_KIND_RETRY\x10\x01\x12\x17\n\x13\x46\x41ILURE_KIND_REJECT\x10\x02\x12\x15\n\x11\x46\x41ILURE_KIND_BUSY\x10\x03\x12\x1a\n\x16\x46\x41ILURE_KIND_NOT_BEGUN\x10\x04\x12\x15\n\x11\x46\x41ILURE_KIND_ROWS\x10\x05\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x63onveyor_sdk/wire/record.proto\x12\x13\x63onveyor.service.v1\x1a\x1e\x63onveyor_sdk/wire/tables.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd6\x02\n\x06Record\x12\x0f\n\x07payload\x18\x01 \x01(\x0c\x12\x0b\n\x03key\x18\x02 \x01(\x0c\x12\x0c\n\x04type\x18\x03 \x01(\t\x12\x39\n\x07headers\x18\x04 \x03(\x0b\x32(.conveyor.service.v1.Record.HeadersEntry\x12.\n\nevent_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12-\n\x05table\x18\x06 \x01(\x0b\x32\x1e.conveyor.service.v1.TableInfo\x12\x14\n\x0cskipped_rows\x18\x07 \x03(\r\x12\x12\n\nrow_schema\x18\x08 \x01(\x0c\x12\x1a\n\x12\x65vent_time_lost_by\x18\t \x01(\t\x12\x10\n\x08upstream\x18\n \x01(\t\x1a.\n\x0cHeadersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x94\x04\n\x04\x43\x61ll\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\x10\n\x08pipeline\x18\x02 \x01(\t\x12\r\n\x05stage\x18\x03 \x01(\t\x12\x17\n\x0f\x61ssignment_term\x18\x04 \x01(\x04\x12\x0f\n\x07\x61ttempt\x18\x05 \x01(\r\x12\x35\n\x06\x63onfig\x18\x06 \x03(\x0b\x32%.conveyor.service.v1.Call.ConfigEntry\x12\x0f\n\x07sidecar\x18\x07 \x01(\t\x12-\n\twatermark\x18\x08 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12*\n\x07timeout\x18\t \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x13\n\x0bincarnation\x18\n \x01(\x04\x12\x10\n\x08\x64\x61tabase\x18\x0b \x01(\t\x12\r\n\x05seeks\x18\x0c \x01(\x04\x12\x16\n\x0emanifest_stage\x18\r \x01(\t\x12\x1a\n\x12\x64\x65\x61\x64_letter_routes\x18\x14 \x01(\x08\x12\x36\n\x0ctable_output\x18\x15 \x01(\x0e\x32 .conveyor.service.v1.TableOutput\x12\x14\n\x0clast_attempt\x18\x16 \x01(\x08\x12\x10\n\x08pause_ms\x18( \x01(\r\x12\x14\n\x0cpause_reason\x18) \x01(\t\x1a-\n\x0b\x43onfigEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xed\x01\n\x07\x46\x61ilure\x12\r\n\x05index\x18\x01 \x01(\r\x12.\n\x04kind\x18\x02 \x01(\x0e\x32 .conveyor.service.v1.FailureKind\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x0e\n\x06\x64\x65tail\x18\x04 \x01(\t\x12.\n\x0bretry_after\x18\x05 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0e\n\x06shared\x18\x06 \x01(\x08\x12-\n\x04rows\x18\x07 \x03(\x0b\x32\x1f.conveyor.service.v1.RowFailure\x12\x14\n\x0cpauses_stage\x18( \x01(\x08\"4\n\x06\x43redit\x12\x15\n\rrecords_limit\x18\x01 \x01(\x04\x12\x13\n\x0b\x62ytes_limit\x18\x02 \x01(\x04*\xa6\x01\n\x0b\x46\x61ilureKind\x12\x1c\n\x18\x46\x41ILURE_KIND_UNSPECIFIED\x10\x00\x12\x16\n\x12\x46\x41ILURE_KIND_RETRY\x10\x01\x12\x17\n\x13\x46\x41ILURE_KIND_REJECT\x10\x02\x12\x15\n\x11\x46\x41ILURE_KIND_BUSY\x10\x03\x12\x1a\n\x16\x46\x41ILURE_KIND_NOT_BEGUN\x10\x04\x12\x15\n\x11\x46\x41ILURE_KIND_ROWS\x10\x05\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -38,18 +38,18 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_RECORD_HEADERSENTRY']._serialized_options = b'8\001'
   _globals['_CALL_CONFIGENTRY']._loaded_options = None
   _globals['_CALL_CONFIGENTRY']._serialized_options = b'8\001'
-  _globals['_FAILUREKIND']._serialized_start=1309
-  _globals['_FAILUREKIND']._serialized_end=1475
+  _globals['_FAILUREKIND']._serialized_start=1327
+  _globals['_FAILUREKIND']._serialized_end=1493
   _globals['_RECORD']._serialized_start=153
-  _globals['_RECORD']._serialized_end=477
-  _globals['_RECORD_HEADERSENTRY']._serialized_start=431
-  _globals['_RECORD_HEADERSENTRY']._serialized_end=477
-  _globals['_CALL']._serialized_start=480
-  _globals['_CALL']._serialized_end=1012
-  _globals['_CALL_CONFIGENTRY']._serialized_start=967
-  _globals['_CALL_CONFIGENTRY']._serialized_end=1012
-  _globals['_FAILURE']._serialized_start=1015
-  _globals['_FAILURE']._serialized_end=1252
-  _globals['_CREDIT']._serialized_start=1254
-  _globals['_CREDIT']._serialized_end=1306
+  _globals['_RECORD']._serialized_end=495
+  _globals['_RECORD_HEADERSENTRY']._serialized_start=449
+  _globals['_RECORD_HEADERSENTRY']._serialized_end=495
+  _globals['_CALL']._serialized_start=498
+  _globals['_CALL']._serialized_end=1030
+  _globals['_CALL_CONFIGENTRY']._serialized_start=985
+  _globals['_CALL_CONFIGENTRY']._serialized_end=1030
+  _globals['_FAILURE']._serialized_start=1033
+  _globals['_FAILURE']._serialized_end=1270
+  _globals['_CREDIT']._serialized_start=1272
+  _globals['_CREDIT']._serialized_end=1324
 # @@protoc_insertion_point(module_scope)

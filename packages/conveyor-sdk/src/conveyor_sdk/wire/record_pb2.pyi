@@ -100,6 +100,7 @@ class Record(_message.Message):
     SKIPPED_ROWS_FIELD_NUMBER: _builtins.int
     ROW_SCHEMA_FIELD_NUMBER: _builtins.int
     EVENT_TIME_LOST_BY_FIELD_NUMBER: _builtins.int
+    UPSTREAM_FIELD_NUMBER: _builtins.int
     payload: _builtins.bytes
     key: _builtins.bytes
     """Keyed edges partition and order records by this key."""
@@ -111,6 +112,8 @@ class Record(_message.Message):
     """Only for a row of a table: the transform that dropped the table's event-time column. If it is
     set, `event_time` is not the row's own.
     """
+    upstream: _builtins.str
+    """The ID of the stage that sent the record. Valid only in requests to a `needs_upstream` service."""
     @_builtins.property
     def headers(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Visible to conditions and masks."""
@@ -139,10 +142,11 @@ class Record(_message.Message):
         skipped_rows: _abc.Iterable[_builtins.int] | None = ...,
         row_schema: _builtins.bytes = ...,
         event_time_lost_by: _builtins.str = ...,
+        upstream: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["event_time", b"event_time", "table", b"table"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["event_time", b"event_time", "event_time_lost_by", b"event_time_lost_by", "headers", b"headers", "key", b"key", "payload", b"payload", "row_schema", b"row_schema", "skipped_rows", b"skipped_rows", "table", b"table", "type", b"type"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["event_time", b"event_time", "event_time_lost_by", b"event_time_lost_by", "headers", b"headers", "key", b"key", "payload", b"payload", "row_schema", b"row_schema", "skipped_rows", b"skipped_rows", "table", b"table", "type", b"type", "upstream", b"upstream"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -176,6 +176,7 @@ class ServiceUp:
         accepts_tables: Whether it accepts tables.
         takes_ticks: Whether it is called with ticks while no records arrive.
         advances_when_idle: Whether its watermark follows the silence of its sources.
+        needs_upstream: Whether its records must name the stage that sent them.
         hears_early: For a source, whether it is told of acknowledgements before their commit.
         concurrency_max: The maximum number of concurrent calls.
         batch_records_max: The maximum records per call, or 0 for no limit of its own.
@@ -193,6 +194,7 @@ class ServiceUp:
     takes_ticks: bool = False
     advances_when_idle: bool = False
     hears_early: bool = False
+    needs_upstream: bool = False
 
 
 @dataclass(slots=True)

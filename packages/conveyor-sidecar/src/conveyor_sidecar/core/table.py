@@ -368,6 +368,11 @@ class Pipeline:
         """Return a stage's outgoing edges in manifest order."""
         return tuple(edge for edge in self.edges if edge.producer == stage)
 
+    def merges_streams(self, stage: str) -> bool:
+        """Return whether a stage is a transform with several incoming edges."""
+        edges = sum([edge.consumer == stage for edge in self.edges])
+        return edges > 1 and self.stages[stage].kind is StageKind.TRANSFORM
+
     def instances_of(self, stage: str) -> tuple[Instance, ...]:
         """Return a stage's instances, ordered by index."""
         found = (instance for instance in self.instances if instance.stage == stage)

@@ -108,6 +108,11 @@ class Batch:
         return self.first.type
 
     @property
+    def upstream(self) -> str:
+        """The ID of the stage that sent the inputs, if the service has set `needs_upstream`."""
+        return self.first.upstream
+
+    @property
     def columns(self) -> Columns:
         """The columns with the rows' keys and event times."""
         return Columns(self.first.table.key_column, self.first.table.event_time_column)
@@ -210,11 +215,12 @@ class BatchReader:
     def _likeness(self, record: record_pb2.Record) -> object:
         """Return what the inputs of one batch have in common."""
         headers = dict(record.headers) if self._splits_headers and record.headers else None
+        stream = record.upstream, record.type
         if record.HasField("table"):
             table = record.table
             key = record.key if self._splits_headers and not table.key_column else None
-            return record.type, headers, key, table.key_column, table.event_time_column
-        return record.type, headers, record.row_schema, record.event_time_lost_by
+            return stream, headers, key, table.key_column, table.event_time_column
+        return stream, headers, record.row_schema, record.event_time_lost_by
 
     def _of_arrow_rows(
         self,
@@ -251,7 +257,7 @@ class BatchReader:
         if first.row_schema and self._schema is None:
             table = _restored(payloads, first.row_schema)
         if table is None:
-            stream = (request.call.pipeline, request.call.stage, first.type)
+            stream = (request.call.pipeline, request.call.stage, first.upstream, first.type)
             if len(self._builders) >= _BUILDERS_MAX and stream not in self._builders:
                 self._builders.clear()
             if (builder := self._builders.get(stream)) is None:

@@ -43,6 +43,7 @@ def shared_fields(record: record_pb2.Record) -> record_pb2.Record:
     copy.ClearField("table")
     copy.ClearField("skipped_rows")
     copy.ClearField("row_schema")
+    copy.ClearField("upstream")
     return copy
 
 
@@ -113,6 +114,7 @@ class Report:
 def _rows(batch: Batch) -> list[bytes]:
     """Serialize rows as the records of their dead letters."""
     table, columns, shared = batch.received, batch.columns, shared_fields(batch.first)
+    shared.upstream = batch.upstream
     shared.row_schema = table.schema.remove_metadata().serialize().to_pybytes()
     try:
         rows = to_records(table, columns, shared.SerializeToString())

@@ -95,7 +95,11 @@ class OutEdges:
                 slow_policy, overflow = None, None
                 if edge.slow in (Slow.DEAD_LETTER, Slow.DROP):
                     slow_policy = SlowConsumerPolicy(
-                        self._context, self._letters, self._owner, edge
+                        self._context,
+                        self._letters,
+                        self._owner,
+                        edge,
+                        names_upstream=pipeline.merges_streams(edge.consumer),
                     )
                 elif edge.slow is Slow.SPILL:
                     overflow = Overflow(self._context, self._owner, edge, self._owner.key)

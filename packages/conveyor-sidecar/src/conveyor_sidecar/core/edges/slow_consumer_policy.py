@@ -19,6 +19,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Protocol
 
+from conveyor_sdk.carrier.upstream import with_upstream
 from conveyor_sidecar.core.callbacks import Part
 from conveyor_sidecar.core.context import EngineContext
 from conveyor_sidecar.core.edges.edge_queue import EdgeQueue, EdgeQueues
@@ -42,15 +43,23 @@ class SlowConsumerPolicy:
         letters: The dead letters waiting to be stored.
         owner: The producer, which is settled when a record times out.
         edge: The edge; its `slow` is `DEAD_LETTER` or `DROP`.
+        names_upstream: Whether dead letters name the producer, which their redrive may need.
     """
 
     def __init__(
-        self, context: EngineContext, letters: PendingDeadLetters, owner: Producer, edge: Edge
+        self,
+        context: EngineContext,
+        letters: PendingDeadLetters,
+        owner: Producer,
+        edge: Edge,
+        *,
+        names_upstream: bool,
     ) -> None:
         self._context = context
         self._letters = letters
         self._owner = owner
         self._edge = edge
+        self._names_upstream = names_upstream
         self._given_up = False
         self._timer: Timer | None = None
 
@@ -87,9 +96,10 @@ class SlowConsumerPolicy:
             return
         reason = f"stage {self._edge.consumer!r} did not accept the record in time"
         failures = tuple([Failure(place, FailureKind.BUSY, reason) for place in range(count)])
-        self._letters.add(
-            self._owner, tracked.fork(tracked.frame), failures, stage=self._edge.consumer
-        )
+        frame = tracked.frame
+        if self._names_upstream:
+            frame = with_upstream(frame, self._edge.producer)
+        self._letters.add(self._owner, tracked.fork(frame), failures, stage=self._edge.consumer)
 
     def caught_up(self) -> None:
         """Note that a consumer has acknowledged records and none are queued."""

@@ -24,7 +24,7 @@ instance. If it cannot, it retries them until it can, or until its trial has a v
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Protocol
 
@@ -218,6 +218,15 @@ class Calls:
         ):
             self._turns.add(part)
         self._context.touch(self._owner)
+
+    def requeue(self, change: Callable[[TrackedFrame], Frame]) -> None:
+        """Change the records that wait for their first delivery, and keep their order."""
+        waiting = self._turns.tracked_frames
+        self._turns.clear()
+        for tracked in waiting:
+            self._count(tracked.frame, -1)
+            tracked.frame = change(tracked)
+            self.add(tracked)
 
     def start(self, service: ServiceUp) -> None:
         """Start as many calls as the service accepts."""

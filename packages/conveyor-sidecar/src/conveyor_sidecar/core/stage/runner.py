@@ -21,6 +21,7 @@ from conveyor_sdk.carrier.frame import Frame
 from conveyor_sdk.carrier.lineage import Origin
 from conveyor_sdk.carrier.outputs import derive, derive_one
 from conveyor_sdk.carrier.progress import CommitMark
+from conveyor_sdk.carrier.upstream import with_upstream
 from conveyor_sidecar.core.account.statistics import OpenRecords
 from conveyor_sidecar.core.context import EngineContext
 from conveyor_sidecar.core.edges.edge_sender import LaneTransport
@@ -91,6 +92,7 @@ class Runner:
         self.service: ServiceUp | None = None
         self.leaves = False
         self._released = False
+        self._names_upstream = False
         self._context = context
         self._letters = letters
         self._counters = context.counters(self.key)
@@ -234,6 +236,8 @@ class Runner:
         """Accept a frame from a lane."""
         receipt = self.incoming_lanes.accept(lane, frame)
         if receipt is not None and not (self.nacks.recalled and self.nacks.bounce(receipt, frame)):
+            if self._names_upstream:
+                frame = with_upstream(frame, lane.name.producer.stage)
             self.take(frame, receipt)
 
     def take(self, frame: Frame, ack: PendingAck) -> None:
@@ -414,6 +418,8 @@ class Runner:
         if (
             self.service is None
             or self.service.transactional
+            or self.service.needs_upstream
+            or self._names_upstream
             or self.leaves
             or self._context.closing
             or frame.key_hashes_column
@@ -432,6 +438,9 @@ class Runner:
 
     def settle(self) -> None:
         """Send outputs, start calls, grant credit and send acknowledgements."""
+        if self.service is not None and self.service.needs_upstream and not self._names_upstream:
+            self._names_upstream = True
+            self.calls.requeue(_with_sender)  # These arrived before the service was known.
         self.ticks.settle(is_ending=self.end_of_input.is_over or not self.end_of_input.rests)
         if self.ticks.are_delivered:
             self.end_of_input.settle()
@@ -540,6 +549,12 @@ class Runner:
             if isinstance(ack, Receipt):
                 records -= self.incoming_lanes.worked_off(ack, records)
         self.calls.worked_off(tracked)
+
+
+def _with_sender(tracked: TrackedFrame) -> Frame:
+    """Return queued records with `Record.upstream` set, if they came from a lane."""
+    stages = {ack.lane.name.producer.stage for ack in tracked.acks if isinstance(ack, Receipt)}
+    return with_upstream(tracked.frame, *stages) if len(stages) == 1 else tracked.frame
 
 
 def _unhandled(again: set[int], failures: Sequence[Failure]) -> set[int]:

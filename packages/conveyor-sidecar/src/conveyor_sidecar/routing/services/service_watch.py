@@ -267,6 +267,7 @@ class ServiceWatch:
                 transactional=service.transactional,
                 commit_marks=service.transactional and described.commit_marks,
                 accepts_tables=described.accepts_tables,
+                needs_upstream=described.needs_upstream,
                 takes_ticks=described.takes_ticks,
                 advances_when_idle=described.takes_ticks and described.advances_when_idle,
                 hears_early=service.hears_early,
