@@ -105,7 +105,9 @@ class Session(ABC):
     def create_statement(self, name: str, columns: Sequence[Column], keys: Sequence[str]) -> str:
         """Return the statement that creates a table."""
         parts = [*map(self.definition, columns)]
-        parts += [f"PRIMARY KEY ({self.listed(keys)})"] if keys else []
+        has_nulls = any(one.is_nullable for one in columns if one.name in keys)
+        kind = "UNIQUE" if has_nulls else "PRIMARY KEY"
+        parts += [f"{kind} ({self.listed(keys)})"] if keys else []
         return f"CREATE TABLE IF NOT EXISTS {self.table_sql(name)} ({', '.join(parts)})"
 
     def add_statements(self, table: Table, columns: Sequence[Column]) -> list[str]:
