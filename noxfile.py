@@ -316,9 +316,11 @@ def run_browser(session: nox.Session, *arguments: str) -> None:
     run_tests(session, DASHBOARD, *arguments)
 
 
-def fetch_servers(session: nox.Session) -> None:
+def fetch_servers(session: nox.Session, *arguments: str) -> None:
     """Fetch the real servers into their cache, outside the timeout of any test."""
-    session.run("python", "-m", "harness.servers", env={"PYTHONPATH": "integration-tests"})
+    session.run(
+        "python", "-m", "harness.servers", *arguments, env={"PYTHONPATH": "integration-tests"}
+    )
 
 
 def run_integration(session: nox.Session, *arguments: str) -> None:
@@ -616,7 +618,7 @@ def servers(session: nox.Session) -> None:
     """Run the tests that use real servers such as Kafka, and the broker crash cases."""
     install_wheels(session)
     install_browser(session)
-    fetch_servers(session)
+    fetch_servers(session, "--long")
     run_unit(session, "-m", "servers")
     run_integration(session, "-m", "servers")
     run_crash_matrix(session, "--kafka", "--quick")
