@@ -24,6 +24,8 @@ from conveyor_sdk.readers.csv.reader import CsvError
 UNTERMINATED_SETTLES = 5
 """A text file that ends within a line must stay unchanged for this many times `settle`."""
 
+FILE_ERRORS = (UnreadableError, CsvError, OSError, EOFError, pa.ArrowException)
+
 Batches = Generator[Batch, None, None]
 
 _log = logging.getLogger("conveyor_connectors.files")
@@ -118,7 +120,7 @@ class FileReader:
                 )
         entry = None
         with self._explained(name, opened, lambda: entry), ExitStack() as stack:
-            content = self._content(name, opened.file, stack)
+            content = open_content(name, opened.file, self._settings, self._scratch, stack)
             end = self._end + max(1, content.length - skip)
             planned = Entry(self._end, end, end, skip, version)
             for batch in self._batches(planned, content, opened, skip):
@@ -138,7 +140,7 @@ class FileReader:
                 stack.enter_context(file)
             elif not _is_same(opened, entry.file):
                 raise self._interrupted(entry, "changed before all its rows were committed")
-            content = self._content(name, file, stack)
+            content = open_content(name, file, self._settings, self._scratch, stack)
             if max(1, content.length - entry.skip) != entry.end - entry.first:
                 raise self._interrupted(entry, "now has other rows; `format` may have changed")
             start = entry.skip + max(0, resume - entry.first)
@@ -154,40 +156,17 @@ class FileReader:
         batch, stop, done = Batch(), start, 0.0
         for piece in finished_rows(content, start, self._settings, printable(name), path):
             if batch.is_full:
-                _verify(opened)
+                verify(opened)
                 batch.stored_bytes = opened.size * stop / content.length - done
                 done += batch.stored_bytes
                 yield batch
                 batch = Batch()
             batch.add(piece, shift)
             stop = 1 + max([*piece.places[-1:].tolist(), *(one.offset for one in piece.bad_rows)])
-        _verify(opened)
+        verify(opened)
         batch.entries = [entry._replace(stop=stop + shift if stop > entry.skip else 0)]
         batch.stored_bytes = opened.size - done
         yield batch
-
-    def _content(self, name: str, file: BinaryIO, stack: ExitStack) -> Content:
-        settings, size = self._settings, os.fstat(file.fileno()).st_size
-        kind = settings.format_of(name) or (None if size else "csv")
-        if kind is None:
-            raise UnreadableError(
-                "has no known extension. Set `format` to csv, jsonl, parquet or excel"
-            )
-        if compression := contents.compression_of(file):
-            chunks = contents.expanded(file, compression, settings.max_expansion)
-            file = stack.enter_context(self._scratch.copy(chunks))
-            if contents.compression_of(file):
-                raise UnreadableError("is compressed twice")
-        elif size < 4 and name.lower().endswith(COMPRESSED):
-            raise UnreadableError("is a truncated archive")
-        file.seek(0)
-        if kind == "excel":
-            from conveyor_connectors.files.excel import ExcelContent  # noqa: PLC0415
-
-            return ExcelContent(file, settings)
-        if kind == "parquet":
-            return formats.ParquetContent(file, settings)
-        return (formats.CsvContent if kind == "csv" else formats.JsonlContent)(file, settings)
 
     def _is_text(self, name: str, opened: Opened) -> bool:
         is_text = self._settings.format_of(name) in ("csv", "jsonl")
@@ -212,11 +191,8 @@ class FileReader:
         """Turn a file's errors into `Busy`. `sent` returns its entry once rows of it were sent."""
         try:
             yield
-        except (UnreadableError, CsvError, OSError, EOFError, pa.ArrowException) as error:
-            is_explained = isinstance(error, UnreadableError | CsvError)
-            why = formats.in_manifest_terms(str(error) if is_explained else f"is damaged: {error}")
-            if opened.has_changed():
-                why = _CHANGED
+        except FILE_ERRORS as error:
+            why = fault_of(error, opened)
             if (entry := sent()) is not None:
                 raise self._interrupted(entry, why) from None
             raise Busy(
@@ -237,7 +213,43 @@ class FileReader:
 _CHANGED = "changed while it was being read"
 
 
-def _verify(opened: Opened) -> None:
+def open_content(
+    name: str, file: BinaryIO, settings: RowSettings, scratch: contents.Scratch, stack: ExitStack
+) -> Content:
+    """Return a file's content in its format. `stack` closes the copy of a compressed file."""
+    size = os.fstat(file.fileno()).st_size
+    kind = settings.format_of(name) or (None if size else "csv")
+    if kind is None:
+        raise UnreadableError(
+            "has no known extension. Set `format` to csv, jsonl, parquet or excel"
+        )
+    if compression := contents.compression_of(file):
+        chunks = contents.expanded(file, compression, settings.max_expansion)
+        file = stack.enter_context(scratch.copy(chunks))
+        if contents.compression_of(file):
+            raise UnreadableError("is compressed twice")
+    elif size < 4 and name.lower().endswith(COMPRESSED):
+        raise UnreadableError("is a truncated archive")
+    file.seek(0)
+    if kind == "excel":
+        from conveyor_connectors.files.excel import ExcelContent  # noqa: PLC0415
+
+        return ExcelContent(file, settings)
+    if kind == "parquet":
+        return formats.ParquetContent(file, settings)
+    return (formats.CsvContent if kind == "csv" else formats.JsonlContent)(file, settings)
+
+
+def fault_of(error: Exception, opened: Opened) -> str:
+    """Explain one of `FILE_ERRORS`, in words that follow the file's name."""
+    if opened.has_changed():
+        return _CHANGED
+    is_explained = isinstance(error, UnreadableError | CsvError)
+    return formats.in_manifest_terms(str(error) if is_explained else f"is damaged: {error}")
+
+
+def verify(opened: Opened) -> None:
+    """Raise `UnreadableError` if a file was written since it was opened."""
     if opened.has_changed():
         raise UnreadableError(_CHANGED)
 

@@ -106,6 +106,11 @@ class CsvContent:
         self._reader = CsvReader(file, csv_options(settings, delimiter, settings.encoding or ""))
         self.numbers = LineCounter(file, self._reader.encoding, lone_cr=True).lines
 
+    @property
+    def header(self) -> pa.Schema:
+        """The file's columns, even if it has no rows."""
+        return pa.schema((name, pa.string()) for name in self._reader.names)
+
     def pieces(self, start: int) -> Iterator[Piece]:
         """Yield the rows from the place `start` on, and possibly earlier ones."""
         reader, settings = self._reader, self._settings
@@ -210,6 +215,11 @@ class ParquetContent:
         self.length: int = metadata.num_rows
         size = sum(metadata.row_group(n).total_byte_size for n in range(metadata.num_row_groups))
         check_expansion(size, os.fstat(file.fileno()).st_size, settings.max_expansion)
+
+    @property
+    def header(self) -> pa.Schema:
+        """The file's columns, even if it has no rows."""
+        return self._parquet.schema_arrow
 
     def pieces(self, start: int) -> Iterator[Piece]:
         """Yield the rows from the place `start` on."""

@@ -6,7 +6,6 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import aclosing, closing
-from importlib.util import find_spec
 from itertools import islice
 from typing import TYPE_CHECKING, Annotated, Literal
 
@@ -14,13 +13,12 @@ from pydantic import AfterValidator, Field
 
 from conveyor_connectors.connector import Connector, ConnectorType, Finding, Settings
 from conveyor_connectors.fields import DurationMs, Flag, Mark
-from conveyor_connectors.files.locations import Directory, Location
-from conveyor_connectors.files.patterns import split_path
+from conveyor_connectors.files.access import check_access, location_of
+from conveyor_connectors.files.locations import Location
 from conveyor_connectors.files.row_settings import RowSettings
 from conveyor_connectors.files.s3 import S3Settings, checked_path, is_s3
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Context, Source, source
-from conveyor_sdk.errors import DefinitionError
 
 if TYPE_CHECKING:
     from conveyor_connectors.files.contents import Scratch
@@ -96,7 +94,7 @@ class FilesSource(RowSettings, _Selection, Connector):
         from conveyor_connectors.files.reading import Reading  # noqa: PLC0415
         from conveyor_connectors.journal.journal import Journal  # noqa: PLC0415
 
-        self._check_access(stage)
+        check_access(self.path, stage.policy)
         journal = Journal(stage, history.TABLES)
         prune_at = 0.0
 
@@ -139,7 +137,7 @@ class FilesSource(RowSettings, _Selection, Connector):
         """List the first files."""
         from conveyor_connectors.files.contents import Scratch  # noqa: PLC0415
 
-        self._check_access(stage)
+        check_access(self.path, stage.policy)
         location = self._location(stage, Scratch(None))
         with closing(location.files()) as files:
             listed = list(islice(files, CHECKED_FILES))
@@ -152,18 +150,5 @@ class FilesSource(RowSettings, _Selection, Connector):
         count = f"at least {len(listed)}" if len(listed) == CHECKED_FILES else len(listed)
         return [Finding("files", "ok", f"files that match {self.path}: {count}")]
 
-    def _check_access(self, stage: Stage) -> None:
-        base = split_path(self.path)[0]
-        if not is_s3(self.path):
-            stage.policy.readable(base)
-            return
-        stage.policy.check_objects(base)
-        if not (find_spec("obstore") and find_spec("botocore")):
-            raise DefinitionError("an s3:// path needs the `s3` extra of conveyor-connectors")
-
     def _location(self, stage: Stage, scratch: Scratch) -> Location:
-        if not is_s3(self.path):
-            return Directory(self.path, self.exclude, stage.policy)
-        from conveyor_connectors.files.s3_location import Bucket  # noqa: PLC0415
-
-        return Bucket(self.path, self.exclude, self.s3, stage.policy, scratch)
+        return location_of(self.path, self.exclude, self.s3, stage.policy, scratch)

@@ -16,13 +16,13 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
-import pyarrow as pa
-
 from conveyor_sdk.errors import Busy, DefinitionError, Outcome, SdkError, text_of
 from conveyor_sdk.state.window_kinds import microseconds
 from conveyor_sdk.tables.frames import is_table, to_arrow
 
 if TYPE_CHECKING:
+    import pyarrow as pa
+
     from conveyor_sdk.queries.sandbox import Sandbox
 
 WAIT_S = 5.0
@@ -91,13 +91,13 @@ class References:
 
 
 def check_names(names: tuple[str, ...]) -> None:
-    """Raise `DefinitionError` unless a query can tell these tables apart, and from its input."""
+    """Raise `ValueError` unless a query can tell these tables apart, and from its input."""
     taken = {"input"}
     for name in names:
         if not (isinstance(name, str) and re.fullmatch(r"\w[\w-]*", name)):
-            raise DefinitionError(f"the table name {name!r} may have only letters, digits, _ and -")
+            raise ValueError(f"the table name {name!r} may have only letters, digits, _ and -")
         if name.lower() in taken:
-            raise DefinitionError(f"the table name {name!r} is taken; choose another")
+            raise ValueError(f"the table name {name!r} is taken; choose another")
         taken.add(name.lower())
 
 

@@ -1,9 +1,15 @@
-"""Converts the types that only DuckDB knows to those that downstream stages read."""
+"""Converts the types that only DuckDB knows to those that downstream stages read.
+
+HUGEINT, the type of any sum of integers, becomes BIGINT, because a decimal would be a string in
+JSON and SQLite. UNION and VARIANT become JSON. INTERVAL, ENUM, BIT, BIGNUM and TIMETZ become
+DuckDB's text, which casts back without loss.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
+import numpy as np
 import pyarrow as pa
 
 from conveyor_sdk.queries.errors import DataError
@@ -11,6 +17,8 @@ from conveyor_sdk.tables.nested_types import retyped
 
 Cast = Callable[[pa.Table, pa.DataType], pa.ChunkedArray]
 """Casts the only column of a table in DuckDB."""
+
+_HUGEINT = pa.opaque(pa.binary(16), "hugeint", "DuckDB")
 
 
 def with_plain_booleans(table: pa.Table) -> pa.Table:
@@ -24,12 +32,20 @@ def with_plain_booleans(table: pa.Table) -> pa.Table:
 def exported(table: pa.Table, cast: Cast) -> pa.Table:
     """Convert a result. A column's new type never depends on its values."""
     for place, field in enumerate(table.schema):
-        if (kind := retyped(field.type, _portable)) != field.type:
-            try:
-                table = table.set_column(place, field.name, cast(table.select([place]), kind))
-            except DataError as error:
-                raise DataError(f"column {field.name!r}: {error}") from None
-    return table
+        kind = pa.json_() if _has_mixed_types(field) else retyped(field.type, _portable)
+        if kind == field.type:
+            continue
+        column = _narrowed(table.column(place)) if field.type == _HUGEINT else None
+        try:
+            column = cast(table.select([place]), kind) if column is None else column
+        except DataError as error:
+            reason = str(error).partition(" when casting from")[0]
+            raise DataError(
+                f"result column {field.name!r}: {reason}; cast it to DECIMAL(38, 0) or VARCHAR"
+            ) from None
+        table = table.set_column(place, field.name, column)
+    names = _distinct(table.column_names)
+    return table if names == table.column_names else table.rename_columns(names)
 
 
 def _plain_boolean(kind: pa.DataType) -> pa.DataType:
@@ -39,4 +55,35 @@ def _plain_boolean(kind: pa.DataType) -> pa.DataType:
 def _portable(kind: pa.DataType) -> pa.DataType:
     if isinstance(kind, pa.OpaqueType):
         return pa.int64() if kind.type_name.endswith("hugeint") else pa.string()
-    return kind
+    return pa.string() if pa.types.is_interval(kind) or pa.types.is_dictionary(kind) else kind
+
+
+def _has_mixed_types(field: pa.Field) -> bool:
+    kind = field.type
+    return (
+        pa.types.is_union(kind)
+        or b"arrow.parquet.variant" in (field.metadata or {}).values()
+        or any(_has_mixed_types(kind.field(place)) for place in range(kind.num_fields))
+    )
+
+
+def _narrowed(column: pa.ChunkedArray) -> pa.Array | None:
+    """Convert HUGEINT without the cost of a query, if all values fit in 64 bits."""
+    if not len(column):
+        return pa.array([], pa.int64())
+    values = column.combine_chunks()
+    words = np.frombuffer(values.buffers()[1], np.int64, 2 * len(values), 16 * values.offset)
+    low, high, nulls = words[::2], words[1::2], values.is_null().to_numpy(zero_copy_only=False)
+    return pa.array(low, mask=nulls) if ((high == low >> 63) | nulls).all() else None
+
+
+def _distinct(names: list[str]) -> list[str]:
+    """Rename repeated columns to `id_1`, `id_2` and so on, as DuckDB does in a table or file."""
+    taken: dict[str, str] = {}
+    for name in names:
+        unique, number = name, 0
+        while unique.lower() in taken:
+            number += 1
+            unique = f"{name}_{number}"
+        taken[unique.lower()] = unique
+    return list(taken.values())

@@ -16,7 +16,7 @@ import pyarrow as pa
 
 from conveyor_sdk.errors import DefinitionError
 from conveyor_sdk.queries.errors import DataError, LimitError, QueryError, character_index
-from conveyor_sdk.queries.macros import MACROS
+from conveyor_sdk.queries.macros import MACROS, PARTIAL_MACROS
 from conveyor_sdk.queries.result_types import exported, with_plain_booleans
 
 MEMORY_BYTES = 1 << 30
@@ -154,7 +154,7 @@ class Sandbox:
                 raise DefinitionError(
                     f"unknown time zone {self.time_zone!r}; write it like Europe/Berlin"
                 ) from None
-            connection.execute(MACROS)
+            connection.execute(MACROS + PARTIAL_MACROS)
             limit = f"SET max_execution_time = {math.ceil(self.timeout_s * 1000)};"
             connection.execute(limit + _LOCKDOWN)
             for name, table in self._loaded.items():
@@ -270,7 +270,7 @@ def _query_error(error: Exception, sql: str) -> QueryError:
 
 def _after_fork() -> None:
     for sandbox in _sandboxes:
-        sandbox._after_fork()  # noqa: SLF001
+        sandbox._after_fork()
 
 
 _sandboxes: weakref.WeakSet[Sandbox] = weakref.WeakSet()

@@ -14,10 +14,12 @@ from .operators.measures import (
     minimum,
     total,
 )
+from .queries import Reference, sql
 
 __all__ = [
     "Keyed",
     "Measure",
+    "Reference",
     "aggregate",
     "combine",
     "count",
@@ -30,6 +32,7 @@ __all__ = [
     "maximum",
     "mean",
     "minimum",
+    "sql",
     "to_arrow",
     "total",
 ]

@@ -12,9 +12,11 @@ def naming_extra(load: Callable[[str], object]) -> Callable[[str], object]:
         try:
             return load(name)
         except ModuleNotFoundError as error:
-            if error.name not in ("pyarrow", "numpy"):
+            if error.name not in ("pyarrow", "numpy", "duckdb"):
                 raise
-            message = f"cannot import {name}: {MISSING_EXTRA}"
+            is_sql = name in ("sql", "Reference")
+            advice = "install the extra conveyor-sdk[sql]" if is_sql else MISSING_EXTRA
+            message = f"cannot import {name}: {advice}"
             raise ModuleNotFoundError(message, name=error.name) from None
 
     return attribute

@@ -62,7 +62,7 @@ def aggregate(
     Raises:
         DefinitionError: An argument is invalid.
     """
-    with _declaring("aggregate", name):
+    with declaring("aggregate", name):
         keys = _columns("by", by, may_be_empty=True)
         if not isinstance(window, WindowKind):
             raise ValueError(f"window={window!r}: use tumbling(...), sliding(...) or session(...)")
@@ -115,7 +115,7 @@ def deduplicate(
     Raises:
         DefinitionError: An argument is invalid.
     """
-    with _declaring("deduplicate", name):
+    with declaring("deduplicate", name):
         operator = Deduplication(_columns("by", by), microseconds(within, may_be_zero=True))
         late = _lateness(lateness)
     return OperatorTransform(
@@ -165,7 +165,7 @@ def join(
     Raises:
         DefinitionError: An argument is invalid.
     """
-    with _declaring("join", name):
+    with declaring("join", name):
         if left == right:
             raise ValueError(f"both sides have the type {left!r}; give each side its own type")
         if how not in ("inner", "left"):
@@ -186,7 +186,7 @@ def join(
 
 
 @contextmanager
-def _declaring(function: str, name: str) -> Iterator[None]:
+def declaring(function: str, name: str) -> Iterator[None]:
     """Check a service's name, and add it to the errors of the block."""
     if not (isinstance(name, str) and NAME_PATTERN.fullmatch(name)):
         raise DefinitionError(
