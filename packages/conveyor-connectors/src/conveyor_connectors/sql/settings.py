@@ -116,7 +116,8 @@ class SqlSink(Connector):
     key: tuple[ColumnName, ...] | ColumnName = ()
     """The column or columns that identify a row, and the primary key of a table that the sink
     creates. `ignore` and `upsert` need a key with a unique index. For `changes`, it defaults to
-    the key of each source table.
+    the key of each source table. Write `key: []` to upsert the single row of a SQL stage that
+    aggregates without `GROUP BY`.
     """
     schema_: Annotated[Literal["evolve", "freeze"], Field(alias="schema")] = "evolve"
     """`evolve` creates the table and adds a nullable column when a new field first has a value.
@@ -161,7 +162,8 @@ class SqlSink(Connector):
 
     @model_validator(mode="after")
     def _check_key(self) -> Self:
-        if self.mode in ("ignore", "upsert") and not self.keys:
+        is_one_row = self.mode == "upsert" and "key" in self.model_fields_set
+        if self.mode in ("ignore", "upsert") and not self.keys and not is_one_row:
             raise ValueError(f"mode: {self.mode} needs key, as in key: id")
         if len(set(self.keys)) < len(self.keys):
             raise ValueError("key lists a column twice")

@@ -20,10 +20,10 @@ def inserts(
     """Yield the rows at `indexes` in order. An omitted field is null, unless it has a default."""
     defaults = frozenset(name for name in columns if table.columns[name].has_default)
     if shapes is None or not defaults:
-        yield _taken(columns, columns, indexes)
+        yield taken(columns, columns, indexes)
         return
     for omitted, run in groupby(indexes, lambda index: defaults - shapes[index]):
-        yield _taken(columns, [name for name in columns if name not in omitted], list(run))
+        yield taken(columns, [name for name in columns if name not in omitted], list(run))
 
 
 def first_of_each_key(columns: Columns, keys: Sequence[str]) -> list[int]:
@@ -41,7 +41,7 @@ def folded(
     of_rows = list(_keys(columns, keys))
     if shapes is None and not deletes:
         lasts = {key: index for index, key in enumerate(of_rows)}
-        yield {}, [_taken(columns, columns, sorted(lasts.values()))]
+        yield {}, [taken(columns, columns, sorted(lasts.values()))]
         return
     lists = {name: listed(values) for name, values in columns.items()}
     for run in _unambiguous_runs(of_rows):
@@ -62,7 +62,7 @@ def folded(
             {name: [row[name] for row in group] for name in lists if name in shape}
             for shape, group in groups.items()
         ]
-        yield _taken(lists, keys, sorted(deleted.values())) if deleted else {}, upserts
+        yield taken(lists, keys, sorted(deleted.values())) if deleted else {}, upserts
 
 
 def versioned(
@@ -76,7 +76,7 @@ def versioned(
     of_rows, versions = list(_keys(columns, keys)), listed(columns[VERSION_COLUMN])
     order = sorted(range(len(versions)), key=versions.__getitem__)
     if shapes is None and not deletes:
-        yield False, _taken(columns, columns, sorted({of_rows[at]: at for at in order}.values()))
+        yield False, taken(columns, columns, sorted({of_rows[at]: at for at in order}.values()))
         return
     shapes = shapes or [frozenset(columns)] * len(order)
     deleted: dict[object, int] = {}
@@ -88,13 +88,13 @@ def versioned(
         else:
             chains[key] = [*(one for one in earlier if not shapes[one] <= shapes[at]), at]
     if deleted:
-        yield True, _taken(columns, [*keys, VERSION_COLUMN], sorted(deleted.values()))
+        yield True, taken(columns, [*keys, VERSION_COLUMN], sorted(deleted.values()))
     groups: dict[tuple[int, frozenset[str]], list[int]] = {}
     for chain in chains.values():
         for step, at in enumerate(chain):
             groups.setdefault((step, shapes[at]), []).append(at)
     for (_, shape), group in sorted(groups.items(), key=lambda one: one[0][0]):
-        yield False, _taken(columns, [name for name in columns if name in shape], sorted(group))
+        yield False, taken(columns, [name for name in columns if name in shape], sorted(group))
 
 
 def _unambiguous_runs(keys: Sequence[tuple[object, ...]]) -> Iterator[range]:
@@ -120,13 +120,13 @@ def _keys(columns: Columns, keys: Sequence[str]) -> Iterator[tuple[object, ...]]
     return zip(*(listed(columns[name]) for name in keys), strict=True)
 
 
-def _taken(columns: Columns, names: Collection[str], indexes: Sequence[int]) -> Columns:
+def taken(columns: Columns, names: Collection[str], indexes: Sequence[int]) -> Columns:
     """Select columns, and rows by ascending indexes."""
-    taken = {}
+    selected = {}
     for name in names:
         values = columns[name]
         if len(indexes) < len(values):
             is_list = isinstance(values, list)
             values = [values[index] for index in indexes] if is_list else values.take(indexes)
-        taken[name] = values
-    return taken
+        selected[name] = values
+    return selected

@@ -6,25 +6,24 @@ versions that have deleted a row and that have omitted a column.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from dataclasses import replace
 
 from conveyor_connectors.batch_sinks import header_values
 from conveyor_connectors.change_records import OMITTED, OPERATION, REDRIVEN, SourceTable
 from conveyor_connectors.sql.dialects.base import Session
-from conveyor_connectors.sql.schema import Column, Table, name_parts
+from conveyor_connectors.sql.schema import Table
 from conveyor_connectors.sql.settings import SqlSink
 from conveyor_connectors.sql.writing.arrays import plain_rows
 from conveyor_connectors.sql.writing.change_runs import Run
 from conveyor_connectors.sql.writing.fitting import Fitting
+from conveyor_connectors.sql.writing.own_tables import beside, own_table, stored_name
 from conveyor_sdk import Busy
 from conveyor_sdk.handlers.tabular.batches import Batch
 
 TABLE = "conveyor_copies"
 _KEYS = ("copy_name", "fact")
 _VALUE = "content"
-_LAST_PART = re.compile(r'("([^"]|"")*"|`([^`]|``)*`|[^."`]+)$')
 _REWRITE = "Write the row's large values again in the source, and drop this dead letter"
 
 
@@ -38,9 +37,9 @@ class Histories:
 
     def of(self, config: SqlSink, run: Run) -> History:
         """Return the history of a run's copy, which is stored in the copy's schema."""
-        name = _LAST_PART.sub(TABLE, config.table)
+        name = beside(config.table, TABLE)
         if name not in self._tables:
-            self._tables[name] = self._session.describe(name) or self._create(name)
+            self._tables[name] = own_table(self._session, name, _KEYS, _VALUE)
         marked = self._marked(run, OMITTED), self._marked(run, REDRIVEN)
         return History(self._session, self._tables[name], config, run, marked)
 
@@ -59,21 +58,6 @@ class Histories:
             if found[index]
         }
 
-    def _create(self, name: str) -> Table:
-        session = self._session
-        columns = [session.planned(Column(one, "text"), _KEYS) for one in (*_KEYS, _VALUE)]
-        statement = session.create_statement(name, columns, _KEYS)
-        try:
-            session.alter(name, [statement])
-        except session.errors as error:
-            raise Busy(
-                f"cannot create the table {name}: {error!s:.100}. If this persists, run"
-                f" {statement}; and let the sink's user read and write it"
-            ) from None
-        if (table := session.describe(name)) is None:
-            raise Busy(f"the table {name} is not visible; let the sink's user read and write it")
-        return table
-
 
 class History:
     """The facts about the copy that one run changes."""
@@ -88,9 +72,7 @@ class History:
     ) -> None:
         self._session, self._table, self._config, self._run = session, table, config, run
         self._omitting, self._redriven = marked
-        self._copy = name_parts(config.table, lower=session.dialect == "postgres")[-1]
-        if session.dialect in ("sqlite", "duckdb"):  # Even quoted names ignore case.
-            self._copy = self._copy.lower()
+        self._copy = stored_name(session, config.table)
         literal = session.default(table.columns["copy_name"], self._copy)
         self._rows_sql = f"FROM {table.sql} WHERE copy_name = {literal}"
         self._facts = self._read()

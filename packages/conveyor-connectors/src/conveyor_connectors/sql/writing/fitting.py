@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Iterable
+from dataclasses import replace
 from decimal import Decimal
 
 import pyarrow.compute as pc
@@ -50,6 +51,8 @@ class Fitting:
         if config.mode in ("append", "ignore"):
             self._fail(rows.deletes, "the record is a tombstone, which needs mode: upsert")
         for name in self.keys:
+            if rows.versions and name in self.columns and self._known[name].is_nullable:
+                continue
             missing = _nulls(self.columns[name]) if name in self.columns else range(rows.count)
             self._fail(missing, f"the key column {name!r} has no value")
         if not self.columns or (self.shapes and not all(self.shapes)):
@@ -84,7 +87,8 @@ class Fitting:
         if column is None and isinstance(values := self._rows.fields[field], list):
             kept = [one for at, one in enumerate(values) if at not in self._rows.deletes]
             column = column_of(name, _inferred(kept))
-        return column and self._session.planned(column, self.keys)
+        column = column and self._session.planned(column, self.keys)
+        return replace(column, is_nullable=True) if column and self._rows.versions else column
 
     def _merged(self, names: dict[str, str]) -> Columns:
         """Return the values by column. Several spellings of a field may share one."""

@@ -40,6 +40,7 @@ class Rows:
         shapes: The fields that each row has, or None if every row has all.
         deletes: The indexes of the rows that are only a key to delete.
         faults: By index, why a record is not a row.
+        versions: The version of each row, if they are upserts from a running aggregate.
     """
 
     count: int
@@ -48,6 +49,7 @@ class Rows:
     shapes: list[tuple[str, ...]] | None = None
     deletes: set[int] = field(default_factory=set)
     faults: dict[int, str] = field(default_factory=dict)
+    versions: Sequence[str] = ()
 
 
 def is_tombstone(record: record_pb2.Record) -> bool:

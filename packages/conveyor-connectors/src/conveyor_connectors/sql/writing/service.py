@@ -7,12 +7,13 @@ from typing import Any
 
 import numpy as np
 
-from conveyor_connectors.batch_sinks import batch_sink, json_records
+from conveyor_connectors.batch_sinks import batch_sink, header_values, json_records
 from conveyor_connectors.change_records import OPERATION
 from conveyor_connectors.sql.dialects.base import Backend
 from conveyor_connectors.sql.settings import SqlSink
 from conveyor_connectors.sql.writing.applier import Applier
 from conveyor_connectors.sql.writing.rows import Rows, is_tombstone, json_rows, table_rows
+from conveyor_connectors.sql.writing.versioned_upserts import HEADER
 from conveyor_connectors.sql.writing.writer import write_rows
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Busy, Sink
@@ -33,6 +34,13 @@ def build_sink(config: SqlSink, backend: Backend, stage: Stage) -> Sink:
                 " would apply incorrectly. Set mode: changes"
             )
         rows = _rows_of(batch, config.keys)
+        if config.mode == "upsert" and not rows.deletes and all(of := header_values(batch, HEADER)):
+            rows.versions = [of[at] for at in np.searchsorted(batch.inputs, batch.places).tolist()]
+        elif config.mode == "upsert" and not config.keys:
+            raise Busy(
+                f"table {config.table}: key: [] is only for a SQL stage that aggregates without"
+                " GROUP BY. Name the key, as in key: id"
+            )
         write_rows(config, backend.session(db), rows, is_table=batch.is_of_tables)
 
     stage.resources.callback(backend.close)

@@ -13,6 +13,7 @@ from conveyor_connectors.sql.writing import changes
 from conveyor_connectors.sql.writing.arrays import listed
 from conveyor_connectors.sql.writing.fitting import Fitting, key_columns, shown
 from conveyor_connectors.sql.writing.rows import Rows
+from conveyor_connectors.sql.writing.versioned_upserts import upsert_newest
 from conveyor_sdk import Busy, Partial, Reject
 from conveyor_sdk.handlers.tabular.bad_rows import BAD_ROWS_MAX, TableRejected
 
@@ -117,6 +118,8 @@ def _apply(config: SqlSink, session: Session, table: Table, fitting: Fitting, ro
         firsts = changes.first_of_each_key(columns, keys)
         for group in changes.inserts(table, columns, shapes, firsts):
             session.merge(table, group, keys, update=False)
+    elif rows.versions:
+        upsert_newest(session, config.table, table, fitting, rows.versions)
     else:
         for deleted, upserts in changes.folded(columns, shapes, keys, rows.deletes):
             if deleted:
