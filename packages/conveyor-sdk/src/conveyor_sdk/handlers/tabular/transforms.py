@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import aclosing
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any
 
 import numpy as np
@@ -20,7 +20,7 @@ from conveyor_sdk.handlers.calls.failures import ANSWER_BYTES_MAX, answer_full
 from conveyor_sdk.handlers.calls.record_requests import TransformRequest
 from conveyor_sdk.handlers.definition import Options, Shape
 from conveyor_sdk.handlers.tabular.bad_rows import Isolation, TableRejected, Work
-from conveyor_sdk.handlers.tabular.batches import Batch
+from conveyor_sdk.handlers.tabular.batches import Batch, Indexes
 from conveyor_sdk.handlers.tabular.options import TableOptions
 from conveyor_sdk.handlers.tabular.reports import shared_fields
 from conveyor_sdk.handlers.tabular.service import TableService
@@ -31,6 +31,13 @@ from conveyor_sdk.tables.frames import Keyed, is_table, to_arrow
 from conveyor_sdk.tables.json_rows import to_records
 from conveyor_sdk.tables.row_metadata import Columns, lost_time, with_lost_time
 from conveyor_sdk.values.json_forms import kind_name
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OfRecords(Keyed):
+    """The outputs of some `rows` of a batch of records: one for each, or several for one."""
+
+    rows: Indexes
 
 
 class TableTransformBase(TableService, Transform):
@@ -170,6 +177,9 @@ class _Outputs(Work):
         inherited = shared_fields(batch.first).SerializeToString(deterministic=True)
 
         def emit(result: object) -> None:
+            if isinstance(result, OfRecords):
+                self._add_of_records(result, batch.take(result.rows), outputs)
+                return
             if self._transform.tables.row_for_row:
                 result = _row_for_row(result, batch)
                 if not batch.is_of_tables:
@@ -178,6 +188,13 @@ class _Outputs(Work):
             outputs.add(batch.inputs[0], result, inherited)
 
         await self._transform.call_handler(batch, self._arguments, emit)
+
+    def _add_of_records(self, result: Keyed, batch: Batch, outputs: Outputs) -> None:
+        if len(result.table) == len(batch):
+            self._add_rows(result, batch, outputs)
+        else:
+            fields = shared_fields(batch.first).SerializeToString(deterministic=True)
+            outputs.add(batch.inputs[0], Keyed(result.table, result.key, result.event_time), fields)
 
     def _add_rows(self, result: Keyed, batch: Batch, outputs: Outputs) -> None:
         """Emit each row as the output of its own record, with a schema that keeps its types."""

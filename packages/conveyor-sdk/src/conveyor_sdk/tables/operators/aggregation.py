@@ -88,8 +88,11 @@ class Aggregation(Operator):
         """See `Operator`."""
         return Columns(next(iter(self._partials.by), ""), self.time_column)
 
-    def results(self, step: Step, partials: pa.Table) -> pa.Table:
+    def retried(self, step: Step, partials: pa.Table) -> Iterator[pa.Table]:
         """See `Operator`."""
+        yield self._results(step, partials)
+
+    def _results(self, step: Step, partials: pa.Table) -> pa.Table:
         inputs = step.schema(_INPUT)
         return self._partials.finish(self._merged(self._partials.conform(partials, inputs)), inputs)
 
@@ -108,7 +111,7 @@ class Aggregation(Operator):
     def _finished(self, step: Step, closed: pa.Table) -> Iterator[pa.Table]:
         """Yield the results of closed windows, bisecting to set aside the windows that fail."""
         with suppress(Exception):  # The service raises it again for the window's dead letter.
-            yield self.results(step, closed)
+            yield self._results(step, closed)
             return
         groups = self._groups(closed)
         if groups.count == 1:

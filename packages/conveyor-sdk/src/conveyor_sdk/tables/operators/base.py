@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from base64 import b64decode, b64encode
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import partial
 from typing import NamedTuple
 
@@ -12,10 +12,11 @@ import numpy as np
 import pyarrow as pa
 
 from conveyor_sdk.errors import Partial, Reject
+from conveyor_sdk.state.entries import Entries
 from conveyor_sdk.state.window_kinds import time_of
 from conveyor_sdk.tables.operators.chunks import DUE, ChunkStore, Shelf
 from conveyor_sdk.tables.operators.keys import Integers, Mask
-from conveyor_sdk.tables.operators.outbox import Outbox
+from conveyor_sdk.tables.operators.outbox import Outbox, Room
 from conveyor_sdk.tables.operators.schemas import check_times, conformed, large_integers, widened
 from conveyor_sdk.tables.row_metadata import EVENT_TIME, Columns
 
@@ -33,6 +34,7 @@ class Rows(NamedTuple):
         columns: The columns with their keys and event times, if any.
         type: Their `Record.type`.
         are_records: Whether they arrived as JSON records, which may omit a field.
+        upstream: The stage that sent them, if the service asks for it.
     """
 
     table: pa.Table
@@ -40,6 +42,7 @@ class Rows(NamedTuple):
     columns: Columns
     type: str = ""
     are_records: bool = False
+    upstream: str = ""
 
     def dated(self) -> Rows:
         """Return the rows with an event-time column, adding `event_time` if they have none."""
@@ -80,10 +83,16 @@ class Step:
             `AFTER_ALL` at the end of input.
         outbox: The results that are ready.
         unfinished: The windows that have failed in this call.
+        room: What is left of the response.
+        entries: Opens a state by name, for values that are stored by key.
+        has_more: Whether the operator has left work for another call.
     """
 
-    def __init__(self, store: ChunkStore, until: int) -> None:
-        self.store, self.until = store, until
+    def __init__(
+        self, store: ChunkStore, until: int, room: Room, entries: Callable[[str], Entries]
+    ) -> None:
+        self.store, self.until, self.room, self.entries = store, until, room, entries
+        self.has_more = False
         self.outbox = Outbox(store)
         self.unfinished: list[Unfinished] = []
 
@@ -158,14 +167,26 @@ class Operator(ABC):
 
         Returns:
             The earliest event time of results that are yet to enter the outbox. Work remains only
-            if the outbox is full.
+            if the outbox is full or `Step.has_more` is set.
         """
 
     @abstractmethod
     def columns(self, step: Step, rows: Rows | None) -> Columns:
         """Return the key and event-time columns of the results."""
 
-    def results(self, step: Step, partials: pa.Table) -> pa.Table:
+    def columns_of(self, step: Step, results: pa.Table) -> Columns:
+        """Return `columns` for results that leave the outbox."""
+        return self.columns(step, None)
+
+    def headers(self, step: Step) -> dict[str, str]:
+        """Return the headers of the next results that leave the outbox."""
+        return {}
+
+    def misfit(self, stored: str) -> str:
+        """Explain why rows stored under another signature are unusable, or return ""."""
+        return f"It was {stored}"
+
+    def retried(self, step: Step, partials: pa.Table) -> Iterator[pa.Table]:
         """Compute the results of an `Unfinished` window again."""
         raise NotImplementedError
 

@@ -121,8 +121,8 @@ class ChunkStore:
 
     @property
     def is_empty(self) -> bool:
-        """Whether no rows are stored."""
-        return not any(self._chunks.values())
+        """Whether no rows are stored, either in chunks or in entries of the operator's own."""
+        return not (any(self._chunks.values()) or self.facts.get("has entries"))
 
     def chunks(self, name: str) -> list[Chunk]:
         """Return the list of chunks with this name, which the caller may change."""
@@ -155,15 +155,20 @@ class ChunkStore:
             self._entries.drop(Entry(f'"{chunk.id}"', 0, FOREVER, ""))
             self._cache.drop(chunk.id)
 
+    def persist(self, chunk: Chunk) -> None:
+        """Pass a chunk to the state, if it is new."""
+        if chunk.id in self._new:
+            table, chunk.skip = self.read(chunk), 0
+            self._entries.put(Entry(f'"{chunk.id}"', 0, FOREVER, to_text(table)))
+            self._cache.put(chunk.id, table)
+            del self._new[chunk.id]
+
     def save(self) -> None:
         """Pass the new chunks and the index to the state."""
         index: dict[str, list[tuple[object, ...]]] = {}
         for name, some in self._chunks.items():
             for one in some:
-                if one.id in self._new:
-                    table, one.skip = self.read(one), 0
-                    self._entries.put(Entry(f'"{one.id}"', 0, FOREVER, to_text(table)))
-                    self._cache.put(one.id, table)
+                self.persist(one)
             index[name] = [(c.id, c.first, c.last, c.skip, c.rows, c.row_bytes) for c in some]
         self._new.clear()
         text = json.dumps({"facts": self.facts, "chunks": index}, separators=(",", ":"))
@@ -237,6 +242,30 @@ class Shelf:
                 chunk.first = int(times[rows])
                 self._store.consume(chunk, rows)
         self._chunks[:] = [chunk for chunk in self._chunks if chunk.rows]
+
+    def size(self, until: int) -> int:
+        """Return the approximate number of bytes of the rows up to a time."""
+        return sum([self._count(chunk, until) * chunk.row_bytes for chunk in self._chunks])
+
+    def detach(self, until: int) -> list[Chunk]:
+        """Remove the rows up to a time without loading them all. They stay stored for `attach`."""
+        detached = [chunk for chunk in self._chunks if chunk.last <= until]
+        self._chunks[:] = [chunk for chunk in self._chunks if chunk.last > until]
+        if self.first <= until:
+            table = self.take(until)
+            detached += self._store.write(table, due(table))
+        for chunk in detached:
+            self._store.persist(chunk)
+        return detached
+
+    def attach(self, chunks: list[Chunk]) -> None:
+        """Add the result of `detach`."""
+        self._chunks += chunks
+
+    def _count(self, chunk: Chunk, until: int) -> int:
+        if chunk.first <= until < chunk.last:
+            return int(np.searchsorted(due(self._store.read(chunk)), until, "right"))
+        return chunk.rows if chunk.last <= until else 0
 
     def compact(self, merge: Callable[[pa.Table], pa.Table] | None = None) -> None:
         """Join small chunks if there are many.

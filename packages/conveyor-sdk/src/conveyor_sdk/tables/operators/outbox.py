@@ -6,9 +6,13 @@ from collections.abc import Iterator
 
 import pyarrow as pa
 
+from conveyor_sdk.errors import CodecError
 from conveyor_sdk.state.backends.persistent_values import FOREVER
 from conveyor_sdk.tables.operators.chunks import ChunkStore
 from conveyor_sdk.tables.operators.keys import Integers
+from conveyor_sdk.tables.row_metadata import Columns
+from conveyor_sdk.tables.wire_records import SLICE_ROWS, wire_records
+from conveyor_sdk.wire import tables_pb2
 
 EMITTED_BYTES = 8 * 1024 * 1024
 """The estimated size of one call's outputs, which leaves a margin below `ANSWER_BYTES_MAX`."""
@@ -27,6 +31,14 @@ class Room:
     def is_used_up(self) -> bool:
         """Whether the response is full."""
         return not self._bytes
+
+    def check(self, table: pa.Table, columns: Columns) -> None:
+        """Raise `CodecError` for a row that cannot be sent, and would block the outbox."""
+        output = 0 if self._as_json else tables_pb2.TABLE_OUTPUT_WHOLE
+        for begin in range(0, len(table), SLICE_ROWS):
+            for record in wire_records(table.slice(begin, SLICE_ROWS), columns, output):
+                if record.fault:
+                    raise CodecError(f"cannot emit a row: {record.fault}")
 
     def fill(self, table: pa.Table) -> pa.Table:
         """Return the first rows of a table that fit, and at least one."""

@@ -39,13 +39,18 @@ class UnparsedReader(BatchReader):
             yield Batch(table, np.array(places), np.zeros(len(places), np.int64), records)
 
 
+def is_unparsed(batch: Batch) -> bool:
+    """Whether a batch's only column holds the payloads of JSON records."""
+    return bool(batch.received.schema == _UNPARSED)
+
+
 def parsed(step: Step, batch: Batch, first: int = 0) -> Iterator[tuple[int, Batch]]:
     """Yield the parts of a batch within which no type changes, each with its first row's index.
 
     Raises:
         CodecError: A record does not fit. The caller's bisection finds it.
     """
-    if batch.received.schema != _UNPARSED:
+    if not is_unparsed(batch):
         yield first, batch
         return
     name, builder = f"{batch.type} records", TableBuilder()

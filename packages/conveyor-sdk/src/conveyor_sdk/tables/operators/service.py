@@ -101,7 +101,7 @@ class OperatorTransform(DatabaseTableTransform):
 
     def _handle(self, batch: Batch, state: State) -> Iterator[object]:
         step = self._step(state)
-        for first, part in parsed(step, batch):
+        for first, part in self._parsed(step, batch):
             try:
                 rows = self._rows(step, part)
                 passed = self._operator.add(step, rows)
@@ -111,37 +111,44 @@ class OperatorTransform(DatabaseTableTransform):
                 yield Keyed(passed, *self._operator.columns(step, rows))
         yield from self._emitted(step, state)
 
+    def _parsed(self, step: Step, batch: Batch) -> Iterator[tuple[int, Batch]]:
+        return parsed(step, batch)
+
     def _flush(self, state: State) -> Iterator[object]:
         yield from self._emitted(self._step(state), state)
 
     def _step(self, state: State) -> Step:
         store, signature = ChunkStore(state.entries(_CHUNKS), self._cache), self._operator.signature
         if (stored := store.facts.get("signature")) != signature:
-            if not store.is_empty:
+            why = "" if stored is None else self._operator.misfit(stored)
+            if why and not store.is_empty:
                 raise KindChanged(
                     "the declaration has changed, and the state has rows of the former one. No "
                     "record is lost. Restore it, or discard the state with `conveyor reset "
-                    f"PIPELINE --stage STAGE`. It was {stored}",
+                    f"PIPELINE --stage STAGE`. {why}",
                     after=RETRY_AFTER_S,
                 )
-            store.facts = {"signature": signature}
+            store.facts = ({} if why else store.facts) | {"signature": signature}
         if state.watermark is None:
-            return Step(store, BEFORE_ALL)
+            return Step(store, BEFORE_ALL, self._room, state.entries)
         watermark = moment_of(state.watermark)
         # This makes an optimistic transaction conflict with one that has a later watermark.
         store.facts["watermark"] = watermark
         is_end = watermark == HIGHEST_WATERMARK_US
-        return Step(store, AFTER_ALL if is_end else watermark - self._lateness)
+        until = AFTER_ALL if is_end else watermark - self._lateness
+        return Step(store, until, self._room, state.entries)
 
     def _rows(self, step: Step, batch: Batch) -> Rows:
+        return self._dated_rows(step, batch, self._time_column or batch.columns.event_time)
+
+    def _dated_rows(self, step: Step, batch: Batch, column: str) -> Rows:
         """Find the event time of each row.
 
         Raises:
             Partial: Some rows have no usable time.
             TableRejected: An upstream transform has dropped the rows' times.
         """
-        table, fact = batch.table, f"time column of {batch.type}"
-        column = self._time_column or batch.columns.event_time
+        table, fact = batch.table, f"time column of {batch.upstream or batch.type}"
         if column:
             step.store.facts[fact] = column
         elif step.store.facts.get(fact) in table.column_names:  # A redriven row of a table.
@@ -166,26 +173,30 @@ class OperatorTransform(DatabaseTableTransform):
         columns = Columns(
             *[n if n in table.column_names else "" for n in (batch.columns.key, column)]
         )
-        return Rows(table, times, columns, batch.type, are_records=not batch.is_of_tables)
+        return Rows(table, times, columns, batch.type, not batch.is_of_tables, batch.upstream)
 
     def _emitted(self, step: Step, state: State) -> Iterator[object]:
         """Advance the operator, yield what fits in the response, and save the state."""
         operator = self._operator
         earliest = operator.advance(step)
         if operator.delays_results:
-            columns, is_full = operator.columns(step, None), step.outbox.is_full
+            step.has_more |= step.outbox.is_full
             for table in step.outbox.take(self._room):
-                yield Record(Keyed(table, *columns), type=self.name)
-            state.report_progress(
-                _CHUNKS,
-                min(earliest, step.outbox.first),
-                has_more=is_full or step.outbox.first < AFTER_ALL,
-            )
+                yield self._record(step, table)
             # As ordinary closed windows, the failed ones become dead letters that can be redriven.
             entries = state.entries(_UNFINISHED)
             for key, start, end, partials in step.unfinished:
                 entries.put(Entry(json.dumps(key), start, end, to_text(partials)))
             for window in state.windows(tumbling("1ms"), _UNFINISHED).closed():
-                table = operator.results(step, from_text(window.value))
-                yield Record(Keyed(table, *columns), type=self.name)
+                for table in operator.retried(step, from_text(window.value)):
+                    yield self._record(step, table)
+            state.report_progress(
+                _CHUNKS,
+                min(earliest, step.outbox.first),
+                has_more=step.has_more or step.outbox.first < AFTER_ALL,
+            )
         step.store.save()
+
+    def _record(self, step: Step, table: pa.Table) -> Record[Keyed]:
+        keyed = Keyed(table, *self._operator.columns_of(step, table))
+        return Record(keyed, type=self.name, headers=self._operator.headers(step))

@@ -1,0 +1,70 @@
+"""Checks a query against the columns that arrive, and stops the stage if it does not fit them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pyarrow as pa
+
+from conveyor_sdk.errors import Busy, Reject
+from conveyor_sdk.queries.errors import QueryError
+from conveyor_sdk.queries.plan import Input
+from conveyor_sdk.queries.running.flow import Flow
+from conveyor_sdk.queries.running.names import spelled
+from conveyor_sdk.state.name_kinds import RETRY_AFTER_S
+
+
+@contextmanager
+def stopping() -> Iterator[None]:
+    """Have the input retried after an error in the query, because no row is at fault."""
+    try:
+        yield
+    except QueryError as error:
+        raise Busy(
+            f"{error}\nNo record is lost. Correct the query, or declare the input's columns under "
+            "`types` (schema= in Python) if records may omit a field.",
+            after=RETRY_AFTER_S,
+        ) from None
+
+
+def check_columns(flow: Flow, node: Input, table: pa.Table, before: Flow | None) -> None:
+    """Check every node whose inputs are known.
+
+    Args:
+        flow: The query, with the columns of the new rows.
+        node: The input that receives them.
+        table: The new rows, with their unused columns, from which DuckDB suggests names.
+        before: The query with the former columns, if the rows are to blame for changing them.
+
+    Raises:
+        QueryError: The query does not fit. The position refers to the user's text.
+        Reject: It did fit before.
+    """
+    if (error := _misfit(flow)) is None:
+        return
+    if before is not None and _misfit(before) is None:
+        raise Reject(f"the row has a type that the query cannot process: {error.message}")
+    tables = {one.stream: flow.empty(name) for name, one in flow.graph.inputs.items()}
+    try:
+        flow.graph.sandbox.describe(flow.graph.plan.query, tables | {node.stream: table[:0]})
+    except QueryError as located:
+        # A guess for another stream can cause an error of its own.
+        if flow.is_known(flow.graph.result) or located.message[:30] == error.message[:30]:
+            raise
+    raise QueryError(error.message, rewrite=error.rewrite)
+
+
+def _misfit(flow: Flow) -> QueryError | None:
+    for node in flow.graph.plan.nodes:
+        try:
+            names = flow.empty(node.name).column_names if flow.is_known(node.name) else []
+        except QueryError as error:
+            return error
+        for name in sorted(node.absent):
+            if spelled(name, names):
+                return QueryError(
+                    f"{name} is both a column and an alias, or the name of two columns",
+                    rewrite="Choose another alias.",
+                )
+    return None

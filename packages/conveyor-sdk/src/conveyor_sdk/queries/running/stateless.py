@@ -1,0 +1,97 @@
+"""The service of a query that needs neither state nor reference tables."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import replace
+
+import numpy as np
+import pyarrow as pa
+
+from conveyor_sdk.errors import Reject
+from conveyor_sdk.handlers.calls.called_service import Limits
+from conveyor_sdk.handlers.definition import Options
+from conveyor_sdk.handlers.tabular.batches import Batch
+from conveyor_sdk.handlers.tabular.options import TableOptions
+from conveyor_sdk.handlers.tabular.transforms import OfRecords, TableTransform
+from conveyor_sdk.queries.errors import DataError, LimitError, QueryError
+from conveyor_sdk.queries.running.binding import check_columns, stopping
+from conveyor_sdk.queries.running.flow import Flow
+from conveyor_sdk.queries.running.graph import Graph
+from conveyor_sdk.queries.running.inputs import InputSchemas, Streams, pruned, with_event_time
+from conveyor_sdk.queries.running.tracing import traced
+from conveyor_sdk.tables.frames import Keyed
+from conveyor_sdk.tables.operators.keys import Integers
+from conveyor_sdk.tables.operators.records import UnparsedReader
+from conveyor_sdk.tables.row_metadata import Columns, with_lost_time
+
+_TRACED_ROWS_MIN = 4
+"""Fewer records are faster with a query each."""
+
+
+class StatelessQuery(TableTransform):
+    """Runs a query on each table, or on the records of a call."""
+
+    def __init__(self, name: str, graph: Graph, streams: Streams) -> None:
+        self._graph, self._streams = graph, streams
+        self._received: dict[str, pa.Schema] = {}
+        self._inferred = dict.fromkeys(graph.inputs, pa.schema([]))
+        super().__init__(self._handle, Options(name), Limits(), TableOptions())
+        self.reader = UnparsedReader(None, joins_tables=False, splits_headers=False)
+        self.input = replace(self.input, batched=True)
+
+    def _separately(self, batch: Batch) -> Iterator[Batch]:
+        yield batch
+
+    def _handle(self, batch: Batch) -> Iterator[Keyed]:
+        try:
+            with stopping():
+                yield from self._outputs_of(batch)
+        except (DataError, LimitError) as error:
+            raise Reject(str(error)) from None
+
+    def _outputs_of(self, batch: Batch) -> Iterator[Keyed]:
+        node = self._streams.node(batch.upstream)
+        batch, inferred = self._streams.typed(node, batch, self._inferred[node.name])
+        inherited = Columns(batch.columns.key, self._streams.time_column(node, batch))
+        whole = with_event_time(batch.table, inherited.event_time)
+        table = pruned(node, whole, self._received.get(node.name))
+        received = self._received | {node.name: table.schema}
+        may_blame = node.name in self._received and not batch.is_of_tables
+        check_columns(self._flow(received), node, whole, self._flow() if may_blame else None)
+        self._received = received
+        if batch.is_of_tables:
+            for result in self._results(node.name, table):
+                columns = self._graph.output_columns(result.schema, inherited)
+                lost_by = "" if columns.event_time else self._time_lost_by(batch)
+                yield Keyed(with_lost_time(result, lost_by), *columns)
+            return
+        for rows, result in self._by_record(node.name, table):
+            yield OfRecords(
+                result, *self._graph.output_columns(result.schema, inherited), rows=rows
+            )
+        self._inferred[node.name] = inferred
+
+    def _by_record(self, source: str, table: pa.Table) -> Iterator[tuple[Integers, pa.Table]]:
+        """Yield results with their records, which must not depend on the other records."""
+        if len(table) >= _TRACED_ROWS_MIN:
+            with suppress(QueryError, DataError):
+                rows, result = traced(self._flow(), source, table, self._graph.result)
+                if len(np.unique(rows)) == len(rows):  # The order of several results is undefined.
+                    if len(order := np.argsort(rows)):
+                        yield rows[order], self._graph.sandbox.exported(result).take(order)
+                    return
+            self._results(source, table)  # Fails sooner than the loop, if a record is bad.
+        for row in range(len(table)):
+            for result in self._results(source, table.slice(row, 1)):
+                yield np.array([row]), result
+
+    def _results(self, source: str, table: pa.Table) -> list[pa.Table]:
+        flow, results = self._flow(), list[pa.Table]()
+        flow.output = results.append
+        flow.push(source, table)
+        return list(map(self._graph.sandbox.exported, results))
+
+    def _flow(self, received: dict[str, pa.Schema] | None = None) -> Flow:
+        return Flow(self._graph, InputSchemas(self._streams, (received or self._received).get))
