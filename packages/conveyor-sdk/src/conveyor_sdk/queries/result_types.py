@@ -44,7 +44,7 @@ def exported(table: pa.Table, cast: Cast) -> pa.Table:
                 f"result column {field.name!r}: {reason}; cast it to DECIMAL(38, 0) or VARCHAR"
             ) from None
         table = table.set_column(place, field.name, column)
-    names = _distinct(table.column_names)
+    names = distinct_names(table.column_names)
     return table if names == table.column_names else table.rename_columns(names)
 
 
@@ -77,7 +77,7 @@ def _narrowed(column: pa.ChunkedArray) -> pa.Array | None:
     return pa.array(low, mask=nulls) if ((high == low >> 63) | nulls).all() else None
 
 
-def _distinct(names: list[str]) -> list[str]:
+def distinct_names(names: list[str]) -> list[str]:
     """Rename repeated columns to `id_1`, `id_2` and so on, as DuckDB does in a table or file."""
     taken: dict[str, str] = {}
     for name in names:
