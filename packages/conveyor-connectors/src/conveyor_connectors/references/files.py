@@ -49,9 +49,11 @@ def read_files(config: ReferenceTable, policy: Policy, bytes_max: int) -> pa.Tab
                     if (size := size + table.nbytes) > bytes_max:
                         raise Busy(f"{config.path} exceeds `maxMemory`; raise it, or set `columns`")
     try:
-        whole = pa.concat_tables(list(filter(len, tables)) or tables, promote_options="permissive")
+        whole = _united(list(filter(len, tables)) or tables)
     except pa.ArrowException as error:
-        raise Busy(f"the types in {config.path} differ: {error}. Set `types`") from None
+        raise Busy(
+            f"the columns of {config.path} conflict: {error}. Set `types` or `columns`"
+        ) from None
     if not whole.num_columns:
         raise Busy(f"{config.path} is empty; if that is expected, declare its columns in `types`")
     return whole
@@ -62,8 +64,11 @@ def _tables(
 ) -> Iterator[pa.Table]:
     try:
         content = open_content(name, opened.file, settings, Scratch(None), stack)
-        if isinstance(content, CsvContent) and not content.header.names:
-            raise Busy(f"{path} is empty; a table without rows needs its header line")
+        if not opened.size or (isinstance(content, CsvContent) and not content.header.names):
+            raise Busy(  # A failed export leaves such a file.
+                f"{path} is empty; for a table without rows, write a CSV header, or a blank line "
+                "in JSON lines"
+            )
         yield _without_rows(content, settings)
         for piece in finished_rows(content, 0, settings, printable(name), path):
             if piece.bad_rows:
@@ -73,6 +78,16 @@ def _tables(
         verify(opened)
     except FILE_ERRORS as error:
         raise Busy(f"{path} {fault_of(error, opened)}") from None
+
+
+def _united(tables: list[pa.Table]) -> pa.Table:
+    """Concatenate tables. As in SQL, the case of a column's name does not matter."""
+    spellings: dict[str, str] = {}
+    renamed = [
+        one.rename_columns([spellings.setdefault(name.lower(), name) for name in one.column_names])
+        for one in tables
+    ]
+    return pa.concat_tables(renamed, promote_options="permissive")
 
 
 def _without_rows(content: Content, settings: RowSettings) -> pa.Table:

@@ -71,8 +71,10 @@ tables:
 
     query: Annotated[str, Field(min_length=1)]
     """One SELECT statement. It reads `input`, or several upstream stages by their IDs."""
-    event_time: str | None = None
-    """The column with the event time. Defaults to that of the input."""
+    event_time: str | dict[str, str] | None = None
+    """The column with the event time, or one for each upstream stage, as in
+    `{orders: placed, payments: paid}`. Defaults to that of the input.
+    """
     lateness_ms: DurationMs = 0
     """How long windows and joins stay open after the watermark has passed their end."""
     time_zone: TimeZone = "UTC"
@@ -112,17 +114,14 @@ tables:
         from conveyor_sdk.handlers.transactional import default_database as state  # noqa: PLC0415
         from conveyor_sdk.queries.declaration import sql  # noqa: PLC0415
 
-        tables = {}
-        for name, table in self.tables.items():
+        for table in self.tables.values():
             table.check_access(stage)
-            refresh = timedelta(milliseconds=table.refresh_ms) if table.refresh_ms else None
-            tables[name] = Reference(partial(table.read, stage, self.max_memory), refresh)
         database = state.default_database(stage.storage, {state.VARIABLE: stage.state})
         stage.resources.callback(database.close)
         return sql(
             stage.service,
             self.query,
-            tables=tables,
+            tables=self._references(stage),
             event_time=self.event_time,
             lateness=timedelta(milliseconds=self.lateness_ms),
             close_when_idle=self.close_when_idle,
@@ -136,24 +135,31 @@ tables:
 
     def check(self, stage: Stage) -> Sequence[Finding]:
         """Plan the query, and read each reference table."""
-        from conveyor_sdk.queries.planning.planner import plan_query  # noqa: PLC0415
+        from conveyor_sdk.queries.declaration import sql  # noqa: PLC0415
         from conveyor_sdk.queries.sandbox import Sandbox  # noqa: PLC0415
 
-        times = {"input": self.event_time} if self.event_time else {}
+        tables, time = self._references(stage), self.event_time
         try:
-            plan_query(
-                self.query, references=self.tables, event_times=times, time_zone=self.time_zone
-            )
+            sql(stage.service, self.query, tables=tables, event_time=time, time_zone=self.time_zone)
             findings = [Finding("query", "ok", "it can run on a stream")]
         except DefinitionError as error:
             findings = [Finding("query", "error", str(error))]
         with closing(Sandbox(memory_bytes=self.max_memory)) as sandbox:
-            for name, table in self.tables.items():
+            for name, table in tables.items():
                 try:
-                    sandbox.load(name, rows := table.read(stage, self.max_memory))
+                    sandbox.load(name, rows := table.read())
                     columns = ", ".join(map(" ".join, sandbox.describe(f'FROM "{name}"')))
                     message = f"rows: {len(rows):,}; columns: {columns:.500}"
                     findings.append(Finding(f"table {name}", "ok", message))
                 except (Busy, SdkError, OSError) as error:
                     findings.append(Finding(f"table {name}", "error", str(error)))
         return findings
+
+    def _references(self, stage: Stage) -> dict[str, Reference]:
+        return {
+            name: Reference(
+                partial(table.read, stage, self.max_memory),
+                timedelta(milliseconds=table.refresh_ms) if table.refresh_ms else None,
+            )
+            for name, table in self.tables.items()
+        }

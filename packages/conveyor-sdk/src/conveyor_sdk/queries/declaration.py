@@ -11,7 +11,7 @@ import pyarrow as pa
 from conveyor_sdk.destinations.database import Database
 from conveyor_sdk.handlers.transforms import Transform
 from conveyor_sdk.queries.references import References
-from conveyor_sdk.queries.running.service import query_service
+from conveyor_sdk.queries.running.service import MAX_WINDOW_BYTES, query_service
 from conveyor_sdk.queries.sandbox import MEMORY_BYTES, TIMEOUT_S, Sandbox
 from conveyor_sdk.state.window_kinds import microseconds
 from conveyor_sdk.tables.operators.declarations import Duration, declaring
@@ -25,14 +25,14 @@ def sql(
     /,
     *,
     tables: Mapping[str, object] | None = None,
-    event_time: str | None = None,
+    event_time: str | Mapping[str, str] | None = None,
     lateness: Duration | None = None,
     close_when_idle: bool = True,
     time_zone: str = "UTC",
-    schema: pa.Schema | None = None,
+    schema: pa.Schema | Mapping[str, pa.Schema] | None = None,
     max_memory: int = MEMORY_BYTES,
     timeout: Duration = timedelta(seconds=TIMEOUT_S),
-    max_window_bytes: int = 256 << 20,
+    max_window_bytes: int = MAX_WINDOW_BYTES,
     database: Database | None = None,
 ) -> Transform:
     """Declare a transform that runs a DuckDB query on its input.
@@ -53,11 +53,13 @@ def sql(
         query: One SELECT statement. It reads `input`, or several upstream stages by their IDs.
         tables: Reference tables by name. Each is an Arrow table, a Polars or pandas frame, a
             function that returns one, or `Reference(function, refresh="5m")`.
-        event_time: The column with the event times. Defaults to that of the input.
+        event_time: The column with the event times, or one for each upstream stage by its ID.
+            Defaults to that of the input.
         lateness: How long windows and joins stay open after the watermark has passed their end.
         close_when_idle: Whether windows also close while the sources are live but silent.
         time_zone: The zone in which the query interprets times.
-        schema: The types of input columns. Those of other JSON fields are inferred.
+        schema: The types of input columns, or a schema for each upstream stage by its ID. The
+            types of other JSON fields are inferred.
         max_memory: Limits DuckDB's memory, including the reference tables, in bytes.
         timeout: Limits the time that the query runs on one batch or window.
         max_window_bytes: Limits what one window stores.
@@ -69,7 +71,8 @@ def sql(
     with declaring("sql", name):
         if not isinstance(query, str):
             raise TypeError("the query must be a string")
-        if not isinstance(schema, pa.Schema | None):
+        schemas = schema.values() if isinstance(schema, Mapping) else [schema]
+        if schema is not None and not all(isinstance(one, pa.Schema) for one in schemas):
             raise TypeError('write the schema like pyarrow.schema({"cents": pyarrow.int64()})')
         _check_bytes("max_memory", max_memory, _MEMORY_BYTES_MIN)
         _check_bytes("max_window_bytes", max_window_bytes, 1)

@@ -146,6 +146,7 @@ class _Copy:
         self._source, self._query, self._clock = reference.read, query.lower(), clock
         refresh = reference.refresh
         self._refresh_s = math.inf if refresh is None else microseconds(refresh) / 1e6
+        self._has_rows = False
         self._read: _Read | None = None
         self._due_at = self._loaded_at = -math.inf
 
@@ -187,8 +188,10 @@ class _Copy:
                 raise SdkError(f"it no longer has the column {name!r}")
         sandbox.load(self.name, table)
         level = logging.INFO if self.problem else logging.DEBUG
+        if self._has_rows and not len(table):
+            level = logging.WARNING
         _log.log(level, "loaded %d rows of reference table %s", len(table), self.name)
-        self.columns, self.problem = columns, ""
+        self.columns, self.problem, self._has_rows = columns, "", bool(len(table))
 
     def _failed(self, problem: str) -> None:
         self.problem = problem or "the read failed"
