@@ -172,7 +172,8 @@ async def run_pipeline_async(
         order: The `order` of every edge. With `"key"`, tables are split by key as in a cluster.
         fixtures: Replacements for a manifest's stages, by stage ID: a list of values for a source,
             a mapping for a lookup, None for a sink that only collects, or another service. Sink
-            connectors only collect by default.
+            connectors only collect by default. `STAGE.TABLE` replaces a reference table of a SQL
+            stage with a list of rows, a table or a frame.
         secrets: The values of a manifest's secret references, as in `{"env:PASSWORD": "test"}`.
         pipeline: The name of the pipeline to run, if the manifests have several.
 
