@@ -22,9 +22,10 @@ class Time:
 
     Attributes:
         node: The node from whose output it is computed.
-        column: The time column in that output.
+        column: The time column in that output, in lower case.
         value: A SQL expression in the column `t` that computes it.
         bound: A SQL expression in `t` that is at most `value` for `t` and every later time.
+            It can decrease shortly before a change of daylight saving time.
     """
 
     node: str
@@ -41,10 +42,13 @@ class Node:
         name: The table name under which other nodes read it. Stored rows have this name too.
         times: The time columns of its output that are used. The frontier of each is the least
             `bound`, applied to the earliest time that the node has yet to process.
+        absent: Lower-case names that its output must not have. DuckDB prefers a column to an alias,
+            and the plan took these for aliases. A second column `x` counts as `x_1`.
     """
 
     name: str
     times: Mapping[str, tuple[Time, ...]] = field(default_factory=dict)
+    absent: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,11 +99,41 @@ class Windowed(Node):
         windows: The value that assigns a row to its window, for each input.
         partials: Replaces `sql` and the stored rows, if all aggregates are decomposable. Its first
             key is the window.
+        check: Evaluates the parts of `sql` that depend on one row, to find a bad row on arrival.
     """
 
     windows: tuple[Time, ...]
     sql: str
     partials: Partials | None = None
+    check: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Running(Node):
+    """An aggregation without a window. A group's result replaces its earlier results."""
+
+    input: str
+    partials: Partials
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Sessions(Node):
+    """The rows of complete sessions, with `window_start` and `window_end`.
+
+    Attributes:
+        time: The time column of the input.
+        gap: The silence that ends a session, in microseconds.
+        sql: Returns the rows or partial results to store, with the columns `keys`, and the times
+            that they cover as `$first` and `$last`.
+        keys: The columns with the session's key.
+        merge: Reduces the partial results in the table `$spans`. Empty if rows are stored.
+    """
+
+    time: Time
+    gap: int
+    sql: str
+    keys: tuple[str, ...]
+    merge: str = ""
 
 
 @dataclass(frozen=True, slots=True)
