@@ -144,9 +144,11 @@ class Plan:
         query: The user's text.
         key: The result's column that becomes the record key, if any.
         event_time: The result's column that becomes the event time, if any.
+        upsert_key: The columns by which a result replaces an earlier one, or None if all are final.
     """
 
     query: str
     nodes: tuple[Node, ...]
     key: str = ""
     event_time: str = ""
+    upsert_key: tuple[str, ...] | None = None

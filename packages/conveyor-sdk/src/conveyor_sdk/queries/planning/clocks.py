@@ -1,0 +1,163 @@
+"""Recognizes the expressions that advance with event time, and derives a lower bound for each.
+
+Most never decrease, so they are their own bound. The exceptions are local time, which falls back
+when daylight saving time ends, and adding a month, which maps several days to the same day.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+
+import duckdb
+
+from conveyor_sdk.queries.planning import syntax
+from conveyor_sdk.queries.planning.graph import Clock
+from conveyor_sdk.queries.planning.syntax import Ast
+
+_DAY = 86_400
+_SHIFT = "INTERVAL '3 hours'"  # The largest change of a zone's offset that a bound allows for.
+_BOUND_CHARACTERS_MAX = 20_000
+_UTC = ("utc", "etc/utc", "gmt")
+_TIMESTAMPS = ("timestamp", "datetime")
+_CONVERSIONS = ("epoch", "epoch_ms", "epoch_us", "make_timestamp", "to_timestamp")
+
+
+@dataclass(frozen=True, slots=True)
+class _Step:
+    """One operation on a time.
+
+    Attributes:
+        operand: The time.
+        early: A SQL expression in `t`, applied to the operand to compute the bound.
+        bound: A SQL expression in `now`, the result, and `later`, the result after `_SHIFT`.
+    """
+
+    operand: Ast
+    width: float = 0
+    early: str = "t"
+    bound: str = "now"
+
+
+def interval(part: Ast) -> tuple[int, int, float] | None:
+    """Return the months, days and seconds of an interval that is written with literals."""
+    for each in syntax.expressions(part):
+        name = syntax.function_name(each)
+        unit = name.startswith("to_") and name.endswith("s")
+        if not (unit or name in ("trunc", "+", "-", "*") or _is_literal_cast(each)):
+            return None
+    try:
+        [(months, days, seconds)] = syntax.ask(
+            "SELECT 12 * year(i) + month(i), day(i), "
+            "3600 * hour(i) + 60 * minute(i) + microsecond(i) / 1e6 "
+            f"FROM (SELECT ({syntax.render(part)})::INTERVAL AS i)"
+        )
+    except duckdb.Error:
+        return None
+    return None if months is None else (months, days, seconds)
+
+
+def _is_literal_cast(part: Ast) -> bool:
+    if part["class"] == "TYPE":
+        return part["type_name"].lower() in ("interval", "double", "bigint", "integer")
+    return part["class"] in ("CAST", "CONSTANT")
+
+
+def derive(part: Ast, of_column: Callable[[Ast], Clock | None], time_zone: str) -> Clock | None:
+    """Return the clock of an expression, given a function that returns those of columns."""
+    if syntax.path(part):
+        return of_column(part)
+    step = _step(part, syntax.string(time_zone))
+    inner = derive(step.operand, of_column, time_zone) if step else None
+    if step is None or inner is None or len(inner.time.bound) > _BOUND_CHARACTERS_MAX:
+        return None
+
+    def applied(template: str, operand: str) -> Ast:
+        time = syntax.expression(template, t=syntax.expression(operand))
+        return dict(syntax.transform(part, lambda each: time if each is step.operand else None))
+
+    bound = syntax.expression(
+        step.bound,
+        now=applied(step.early, inner.time.bound),
+        later=applied(f"t + {_SHIFT}", inner.time.bound),
+    )
+    value = applied("t", inner.time.value)
+    time = replace(inner.time, value=syntax.render(value), bound=syntax.render(bound))
+    return replace(inner, time=time, width=max(inner.width, step.width))
+
+
+def _step(part: Ast, zone: str) -> _Step | None:
+    if part["class"] == "CAST":
+        target = part["type_expr"].get("type_name", "").lower()
+        if target == "date":
+            return _bucket(part["child"], _DAY, zone)
+        return _local(part["child"], zone) if target.startswith(_TIMESTAMPS) else None
+    name = syntax.function_name(part)
+    given = syntax.arguments(part) if name else []
+    variable = [index for index, each in enumerate(given) if not syntax.is_constant(each)]
+    step = None
+    match name, variable, given:
+        case "time_bucket", [1], [width, time, *rest]:
+            step = _time_bucket(width, time, rest, zone)
+        case "date_trunc" | "datetrunc", [1], [unit, time]:
+            one = syntax.string(f"1 {syntax.literal(unit, 'STRING')}")
+            step = _bucket(time, _seconds(syntax.expression(one)), zone)
+        case "timezone", [1], [other, time]:
+            step = _local(time, syntax.render(other))
+        case ("+" | "-" | "date_add", [0], [time, offset]) | ("+", [1], [offset, time]):
+            step = _shifted(time, offset, zone)
+        case _, [0], [time] if name in _CONVERSIONS:
+            step = _Step(time)
+    return step
+
+
+def _seconds(width: Ast) -> float:
+    months, days, seconds = interval(width) or (0, 1, 0)
+    return (30 * months + days) * _DAY + seconds
+
+
+def _is_utc(zone: str) -> bool:
+    return zone.strip("'").lower() in _UTC
+
+
+def _local(time: Ast, zone: str) -> _Step:
+    return _Step(time, bound="now" if _is_utc(zone) else f"least(now, later - {_SHIFT})")
+
+
+def _bucket(time: Ast, width: float, zone: str) -> _Step:
+    """Buckets of days follow local time, so their bound allows for a clock about to fall back."""
+    if width < _DAY or _is_utc(zone):
+        return _Step(time, width)
+    now, later = (
+        f"epoch_us(timezone({zone}, t::TIMESTAMPTZ{shift}))" for shift in ("", f" + {_SHIFT}")
+    )
+    fall = f"greatest(0, {now} + epoch_us({_SHIFT}) - {later})"
+    return _Step(time, width, early=f"t - to_microseconds({fall})")
+
+
+def _time_bucket(width: Ast, time: Ast, rest: list[Ast], zone: str) -> _Step | None:
+    """Without a zone argument, DuckDB computes the buckets in UTC."""
+    if not rest:
+        return _Step(time, _seconds(width))
+    if syntax.literal(rest[0], "STRING") is not None:
+        return _bucket(time, _seconds(width), syntax.render(rest[0]))
+    if (offset := interval(rest[0])) is not None:
+        if offset[0]:
+            return _Step(time, _seconds(width), "t - INTERVAL '1 day'", "now - INTERVAL '1 day'")
+        return _Step(time, _seconds(width))
+    origin = rest[0].get("type_expr", {}).get("type_name") or syntax.function_name(rest[0])
+    if any(word in origin.lower() for word in ("timestamp", "date", "timezone")):
+        return _bucket(time, _seconds(width), zone)
+    return None
+
+
+def _shifted(time: Ast, offset: Ast, zone: str) -> _Step | None:
+    if syntax.literal(offset, "INTEGER") is not None:
+        return _Step(time)
+    length = interval(offset)
+    if length is None:
+        return None
+    if length[0]:
+        return _Step(time, bound=f"now - INTERVAL '24 hours' - {_SHIFT}")
+    # Days are added in local time, where both the operand and the result can be near a change.
+    return _Step(time, bound=f"now - {_SHIFT}" if length[1] and not _is_utc(zone) else "now")

@@ -1,0 +1,38 @@
+"""Spells out the names and arguments that a query leaves implicit, so that rewriting keeps them."""
+
+from __future__ import annotations
+
+from conveyor_sdk.queries.planning import scopes, syntax
+from conveyor_sdk.queries.planning.syntax import Ast
+
+_SCHEMAS = ("main", "pg_catalog", "system")
+_FIRST_FIELD = {"struct_pack": 0, "union_value": 0, "struct_insert": 1, "struct_update": 1}
+
+
+def spell_out(part: Ast) -> Ast:
+    """Name output columns and struct fields, and turn `x.lower()` into `lower(x)`."""
+    if part.get("type") == "SELECT_NODE":
+        part = {**part, "select_list": [_named(item) for item in part["select_list"]]}
+    elif name := syntax.function_name(part):
+        part = _call(part, name)
+    return {key: syntax.transform(value, spell_out) for key, value in part.items()}
+
+
+def _named(item: Ast) -> Ast:
+    if syntax.path(item) or scopes.has_star(item):
+        return item
+    return syntax.aliased(item, syntax.output_name(item))
+
+
+def _call(call: Ast, name: str) -> Ast:
+    given = list(call["arguments"])
+    *receiver, _ = call["qualified_name"]["path"]
+    if receiver and receiver[0].lower() not in _SCHEMAS:
+        given.insert(0, {"name": "", "expression": syntax.column(*receiver)})
+        call = {**call, "catalog": "", "schema": "", "qualified_name": {"path": [name]}}
+    for index in range(_FIRST_FIELD.get(name, len(given)), len(given)):
+        value = given[index]["expression"]
+        if syntax.path(value) and not given[index]["name"]:
+            field = syntax.output_name(value)
+            given[index] = {"name": field, "expression": syntax.aliased(value, field)}
+    return {**call, "arguments": given}
