@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from contextlib import AsyncExitStack
+from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
@@ -16,6 +17,7 @@ from conveyor_config.manifest import Manifest, load_manifests
 from conveyor_connectors.catalog import Catalog, ConnectorUnavailableError
 from conveyor_connectors.host.stages import problem_text
 from conveyor_connectors.policy import Forbidden, Policy
+from conveyor_connectors.references.fixtures import table_fixtures, with_fixtures
 from conveyor_connectors.stage import Stage as ConnectorStage
 from conveyor_connectors.validation import check_written, parse_config
 from conveyor_registry import model
@@ -126,6 +128,9 @@ class _Builder:
         """Assign the test's services to their stages, and reject what no stage uses."""
         stages, path = self._pipeline.stages, self._test.path
         ids = [one.id for one in stages]
+        for one in stages:
+            if one.connector(document := self._document(one)) == "sql":
+                ids += dict.fromkeys(table_fixtures(one.id, one.resolved(document).config).values())
         for name in self._test.fixtures:
             if name not in ids:
                 raise SdkError(f"fixtures: {path} has no stage {name!r}; {_choices(name, ids)}")
@@ -209,9 +214,11 @@ class _Builder:
         if stage.kind is _Kind.SOURCE:
             raise SdkError(f"a source connector does not run in a test; {_replace_it(stage)}")
         runnable = self._catalog.load_runnable(name, kind)
-        connector = parse_config(runnable, self._with_secrets(written), written=written)
         state = self._resources.enter_context(TemporaryDirectory())
-        policy = Policy(connectors=(name,), read=(".",))
+        if name == "sql":
+            written = with_fixtures(stage.id, written, self._test.fixtures, Path(state))
+        connector = parse_config(runnable, self._with_secrets(written), written=written)
+        policy = Policy(connectors=(name,), read=(".", state))
         place = ConnectorStage(
             self._pipeline.id, stage.id, self._service_name(stage), policy, state, stage.id
         )

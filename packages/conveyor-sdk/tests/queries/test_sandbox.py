@@ -11,6 +11,8 @@ import pytest
 
 from conveyor_sdk.queries.errors import DataError, LimitError, QueryError
 from conveyor_sdk.queries.sandbox import Sandbox
+from conveyor_sdk.tables.json_rows import TableBuilder, to_records
+from conveyor_sdk.tables.row_metadata import Columns
 
 ROWS = {"input": pa.table({"n": [1, 2], "text": ["1", "x"]})}
 
@@ -124,6 +126,21 @@ def test_a_sum_beyond_64_bits_is_not_truncated(sandbox, number):
         sandbox.exported(sandbox.run(f"SELECT sum({number}) AS total"))
 
 
+@pytest.mark.parametrize("kind", ["DATE", "TIMESTAMPTZ", "TIMESTAMP_NS"])
+def test_an_infinite_time_does_not_become_a_real_one(sandbox, kind):
+    assert values(sandbox.exported(sandbox.run(f"SELECT NULL::{kind}"))) == [None]
+    for value in ("infinity", "-infinity"):
+        with pytest.raises(DataError, match="infinite"):
+            sandbox.exported(sandbox.run(f"SELECT '{value}'::{kind}"))
+
+
+def test_a_json_column_is_a_value_in_a_record_not_a_string(sandbox):
+    table = sandbox.run("""SELECT unnest(['{"a":\n 1.5}', '"x"', NULL])::JSON AS j""")
+    payloads = to_records(table, Columns()).payloads
+    assert payloads == [b'{"j":{"a":1.5}}', b'{"j":"x"}', b'{"j":null}']
+    assert values(TableBuilder(table.schema).build(payloads)[0]) == ['{"a":1.5}', '"x"', None]
+
+
 def test_repeated_names_are_numbered_as_in_duckdb(sandbox):
     query = "SELECT 1 id, 2 ID, 3 id, 4 id_1"
     assert sandbox.exported(sandbox.run(query)) == sandbox.run(f"FROM ({query})")
@@ -149,6 +166,8 @@ FORKING = """
 import os, signal, threading
 import pyarrow as pa
 from conveyor_sdk.queries.sandbox import Sandbox
+from conveyor_sdk.tables.json_rows import TableBuilder, to_records
+from conveyor_sdk.tables.row_metadata import Columns
 
 sandbox = Sandbox()
 sandbox.load("t", pa.table({"at": pa.array([0], pa.timestamp("us", "UTC"))}))

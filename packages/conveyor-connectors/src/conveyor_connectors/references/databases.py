@@ -87,6 +87,6 @@ def _array(values: Sequence[Any], column: Column, cast: Cast | None) -> pa.Array
 
 def _form(value: object, kind: str) -> object:
     try:
-        return str(value) if kind == "json" else FORMS[kind](value)
+        return FORMS[kind](str(value) if kind == "json" else value)
     except (*MISFITS, LookupError):
         raise ValueError(f"{value!r:.60} is not a valid {kind}") from None

@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from conveyor_sdk.queries.errors import DataError
 from conveyor_sdk.tables.nested_types import retyped
@@ -32,6 +33,8 @@ def with_plain_booleans(table: pa.Table) -> pa.Table:
 def exported(table: pa.Table, cast: Cast) -> pa.Table:
     """Convert a result. A column's new type never depends on its values."""
     for place, field in enumerate(table.schema):
+        if pa.types.is_timestamp(field.type) or pa.types.is_date32(field.type):
+            _check_finite(field.name, table.column(place))
         kind = pa.json_() if _has_mixed_types(field) else retyped(field.type, _portable)
         if kind == field.type:
             continue
@@ -46,6 +49,15 @@ def exported(table: pa.Table, cast: Cast) -> pa.Table:
         table = table.set_column(place, field.name, column)
     names = distinct_names(table.column_names)
     return table if names == table.column_names else table.rename_columns(names)
+
+
+def _check_finite(name: str, times: pa.ChunkedArray) -> None:
+    """Arrow has no infinite time, and would take DuckDB's for a real one."""
+    infinity = (1 << times.type.bit_width - 1) - 1
+    if any(end.value in (infinity, -infinity) for end in pc.min_max(times).values()):
+        raise DataError(
+            f"result column {name!r} has an infinite time; replace it with NULL or a finite one"
+        )
 
 
 def _plain_boolean(kind: pa.DataType) -> pa.DataType:

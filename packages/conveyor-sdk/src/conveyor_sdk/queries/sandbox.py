@@ -125,7 +125,7 @@ class Sandbox:
         """Convert a result to the types that downstream stages read.
 
         Raises:
-            DataError: A HUGEINT does not fit in 64 bits.
+            DataError: A HUGEINT does not fit in 64 bits, or a time is infinite.
         """
         return exported(table, self._cast)
 

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from datetime import datetime, timedelta
 from typing import Any
 
+import msgspec
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -94,7 +95,17 @@ def _texts(values: pa.Array, lenient: bool) -> pa.Array:
         return _maps(values, lenient)
     if is_list(kind):
         return _joined("[", _items(values, texts(values.flatten(), lenient=lenient)), "]")
+    if isinstance(kind, pa.JsonType):
+        return pa.array([_embedded(one, lenient) for one in values.storage.to_pylist()], TEXT)
     return _each(values, lambda value: value)
+
+
+def _embedded(text: str | None, lenient: bool) -> bytes | None:
+    """Write the text of a JSON column as a value on one line. Its numbers keep their digits."""
+    try:
+        return None if text is None else msgspec.json.format(text.encode(), indent=-1)
+    except (msgspec.DecodeError, RecursionError):
+        return json_text.dumps(text) if lenient else None
 
 
 def _floats(values: pa.Array, lenient: bool) -> pa.Array:

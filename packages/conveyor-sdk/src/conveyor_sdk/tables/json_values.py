@@ -16,6 +16,7 @@ from types import NoneType
 from typing import Any
 from uuid import UUID
 
+import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -24,6 +25,7 @@ from conveyor_sdk.tables.json_texts import NANOSECONDS, is_bytes, is_list, is_te
 MISFITS = (pa.ArrowException, ValueError, TypeError, ArithmeticError)
 """What `array_of` raises if a value does not fit."""
 
+_encode = msgspec.json.Encoder(decimal_format="number").encode
 _NOT_FINITE = ("nan", "-nan", "inf", "-inf")
 _FIRST_TYPES = {
     bool: pa.bool_(),
@@ -100,6 +102,8 @@ def _from_form(values: Sequence[Any], kind: pa.DataType) -> pa.Array:
     if isinstance(kind, pa.UuidType):
         return pa.array(_mapped(lambda one: UUID(one).bytes, _only(str, values)), kind)
     if isinstance(kind, pa.BaseExtensionType):
+        if isinstance(kind, pa.JsonType):
+            values = _mapped(lambda one: _encode(one).decode(), values)
         return pa.ExtensionArray.from_storage(kind, array_of(values, kind.storage_type))
     values = _only(str, values)
     if is_bytes(kind):
