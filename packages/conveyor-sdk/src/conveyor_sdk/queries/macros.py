@@ -62,7 +62,10 @@ CREATE OR REPLACE TEMP MACRO conveyor_average(total, n, model) AS finalize(to_ag
     WHEN typeof([list_avg([model])]) IN ('DOUBLE[]', '"NULL"[]') THEN typeof(total)
     ELSE rtrim(typeof([list_avg([model])]), '[]')
 END]));
+CREATE OR REPLACE TEMP MACRO conveyor_quotient
+    (average DOUBLE, total, n) AS total / n,
+    (average, total, n) AS average;
 """
-"""The two halves of `avg`, which only plans use. `sum(x) / count(x)` would round differently, and
-is not defined for times and intervals.
+"""The parts of `avg`, which only plans use. DuckDB computes it as `sum(x) / count(x)` only for
+numbers without FILTER. Otherwise it rounds differently, and times and intervals have no `sum`.
 """
