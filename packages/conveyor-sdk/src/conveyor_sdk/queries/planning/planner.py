@@ -12,6 +12,7 @@ from conveyor_sdk.queries.errors import QueryError
 from conveyor_sdk.queries.plan import Input, Node, Plan, Rowwise
 from conveyor_sdk.queries.planning import admission, scopes, syntax
 from conveyor_sdk.queries.planning.graph import UNKNOWN, Graph, Relation
+from conveyor_sdk.queries.planning.panes import use_panes
 from conveyor_sdk.queries.planning.relations import Relations
 from conveyor_sdk.queries.planning.spelling import spell_out
 from conveyor_sdk.queries.planning.syntax import Rejection
@@ -78,6 +79,7 @@ def _plan(query: str, references: Iterable[str], graph: Graph) -> Plan:
     if isinstance(graph.nodes[result.name], Input):
         result = scopes.rowwise(graph, syntax.statement(f"FROM {syntax.quote(result.name)}"))
     event_time = _event_time(graph, result)
+    use_panes(graph)
     nodes = tuple(
         replace(node, columns=relations.usage.columns(name)) if isinstance(node, Input) else node
         for name, node in graph.nodes.items()
