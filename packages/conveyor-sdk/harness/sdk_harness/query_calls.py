@@ -23,10 +23,12 @@ OFFSETS = count()
 
 
 def at(minute: int) -> datetime:
+    """Return a time."""
     return NOON + timedelta(minutes=minute)
 
 
 def table(*rows: tuple[int, object]) -> Record:
+    """Return a table with the columns seen and n."""
     columns = {"seen": [at(minute) for minute, _ in rows], "n": [n for _, n in rows]}
     wire = table_record(pa.table(columns), Columns(event_time="seen"))
     record = Record.FromString(wire.others)
@@ -35,12 +37,14 @@ def table(*rows: tuple[int, object]) -> Record:
 
 
 def record(minute: int, **fields: object) -> Record:
+    """Return a JSON record."""
     return Record(payload=json.dumps({"seen": at(minute).isoformat(), **fields}).encode())
 
 
 def call(
     stage: Any, watermark: int | None, *records: Record, as_json: bool = False
 ) -> TransformResponse:
+    """Send new records."""
     context = Call(pipeline="shop", stage="query", dead_letter_routes=True)
     if not as_json:
         context.table_output = tables_pb2.TABLE_OUTPUT_WHOLE
@@ -55,6 +59,7 @@ def call(
 
 
 def values(response: TransformResponse, *, failures: int = 0) -> list[Any]:
+    """Return the column v of the results."""
     assert len(response.failures) == failures, response.failures
     found = []
     for one in response.records:
@@ -66,13 +71,16 @@ def values(response: TransformResponse, *, failures: int = 0) -> list[Any]:
 
 
 def letters(response: TransformResponse) -> list[Record]:
+    """Return the dead letters of results that have failed."""
     return [one for one in response.records if one.type == "conveyor.unemitted"]
 
 
 def bad_rows(response: TransformResponse) -> dict[int, str]:
+    """Return why each row of the only table has failed."""
     (failure,) = response.failures
     return {one.row: one.reason for one in failure.rows}
 
 
 def progress(response: TransformResponse) -> datetime:
+    """Return the stage's output watermark."""
     return response.given_out.ToDatetime(UTC)
