@@ -71,14 +71,21 @@ def check_reference_join(join: Ast, *, stream_is_left: bool) -> None:
 def check_subqueries(block: Block) -> None:
     """Reject an aggregate of the stream's columns in a subquery: SQL computes it outside."""
     outer = {source.alias for source in block.streams}
-    for query in syntax.walk(list(block.select.values())):
+    items = block.select["select_list"]
+    # Beside a plain column, DuckDB itself rejects such an aggregate.
+    alone = not (scopes.references(items) or scopes.has_star(items) or functions.aggregates(items))
+    for query in syntax.walk([items, block.select["qualify"], block.select["having"]]):
         if query.get("type") != "SELECT_NODE":
             continue
-        foreign = outer - {source.alias for source in Block(block.graph, query).sources}
+        inner = {source.alias for source in Block(block.graph, query).sources}
+        doubtful = alone or query["from_table"]["type"] == "EMPTY"
         for call in functions.aggregates(query):
             tables = {syntax.path(each)[0] for each in scopes.references(call)}
-            if tables and (tables <= foreign or query["from_table"]["type"] == "EMPTY"):
-                reason = "this aggregate reads only the stream; move it out of the subquery"
+            if tables and not tables & inner and (doubtful or tables <= outer):
+                reason = (
+                    "this aggregate may read only the stream; move it out of the subquery, "
+                    "or qualify its columns with the subquery's table"
+                )
                 raise Rejection(call, reason, rewrites.GROUPED)
 
 

@@ -101,14 +101,25 @@ def _step(part: Ast, zone: str) -> _Step | None:
             step = _time_bucket(width, time, rest, zone)
         case "date_trunc" | "datetrunc", [1], [unit, time]:
             one = syntax.string(f"1 {syntax.literal(unit, 'STRING')}")
-            step = _bucket(time, _seconds(syntax.expression(one)), zone)
+            step = _bucket(time, _seconds(syntax.expression(one)), zone, local_from=3600)
         case "timezone", [1], [other, time]:
             step = _local(time, syntax.render(other))
         case ("+" | "-" | "date_add", [0], [time, offset]) | ("+", [1], [offset, time]):
             step = _shifted(time, offset, zone)
+        case "*" | "/" | "//", [0], [time, factor] if _counts_time(time):
+            number = syntax.literal(factor, "INTEGER") or ""
+            if number.isdecimal() and int(number):
+                step = _Step(time, width=1 if name == "//" else 0)
+        case "floor", [0], [time] if _counts_time(time):
+            step = _Step(time, width=1)
         case _, [0], [time] if name in _CONVERSIONS:
             step = _Step(time)
     return step
+
+
+def _counts_time(part: Ast) -> bool:
+    """Tell `epoch(seen) // 60` from `cents // 60`, which must not be assumed to be a window."""
+    return any(syntax.function_name(each).startswith("epoch") for each in syntax.expressions(part))
 
 
 def _seconds(width: Ast) -> float:
@@ -124,9 +135,9 @@ def _local(time: Ast, zone: str) -> _Step:
     return _Step(time, bound="now" if _is_utc(zone) else f"least(now, later - {_SHIFT})")
 
 
-def _bucket(time: Ast, width: float, zone: str) -> _Step:
-    """Buckets of days follow local time, so their bound allows for a clock about to fall back."""
-    if width < _DAY or _is_utc(zone):
+def _bucket(time: Ast, width: float, zone: str, local_from: int = _DAY) -> _Step:
+    """Long buckets follow local time, so their bound allows for a clock about to fall back."""
+    if width < local_from or _is_utc(zone):
         return _Step(time, width)
     now, later = (
         f"epoch_us(timezone({zone}, t::TIMESTAMPTZ{shift}))" for shift in ("", f" + {_SHIFT}")

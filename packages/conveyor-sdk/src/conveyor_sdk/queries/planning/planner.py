@@ -11,6 +11,7 @@ import duckdb
 from conveyor_sdk.queries.errors import QueryError
 from conveyor_sdk.queries.plan import Input, Node, Plan, Rowwise
 from conveyor_sdk.queries.planning import admission, scopes, syntax
+from conveyor_sdk.queries.planning.fusion import fuse
 from conveyor_sdk.queries.planning.graph import UNKNOWN, Graph, Relation
 from conveyor_sdk.queries.planning.panes import use_panes
 from conveyor_sdk.queries.planning.relations import Relations
@@ -63,8 +64,7 @@ def _plan(query: str, references: Iterable[str], graph: Graph) -> Plan:
         )
     if (null := query.encode().find(0)) >= 0:
         raise Rejection({"query_location": null}, "the query contains a null character; use chr(0)")
-    parsed = syntax.bounded(syntax.parse(query))
-    tree = spell_out(parsed)
+    tree = spell_out(syntax.bounded(syntax.parse(query)))
     admission.check_expressions(tree)
     relations = Relations(graph)
     tables = {name.lower(): functools.partial(syntax.table, name) for name in references}
@@ -80,6 +80,7 @@ def _plan(query: str, references: Iterable[str], graph: Graph) -> Plan:
         result = scopes.rowwise(graph, syntax.statement(f"FROM {syntax.quote(result.name)}"))
     event_time = _event_time(graph, result)
     use_panes(graph)
+    fuse(graph.nodes)
     nodes = tuple(
         replace(node, columns=relations.usage.columns(name)) if isinstance(node, Input) else node
         for name, node in graph.nodes.items()

@@ -136,8 +136,9 @@ class Relations:
             raise Rejection(table, "a stage runs only SELECT", "SELECT * FROM input")
         planned = self._renamed(planned, table["column_name_alias"])
         alias = table["alias"]
-        if self.stream(planned) or kind == "BASE_TABLE":
-            alias = alias or name or f"unnamed_subquery{len(neighbours) + 1 if neighbours else ''}"
+        if self.stream(planned) or kind in ("BASE_TABLE", "SUBQUERY"):
+            count = sum(each.startswith("unnamed_subquery") for each in neighbours)
+            alias = alias or name or f"unnamed_subquery{count + 1 if count else ''}"
         neighbours.add(alias.lower())
         place = {key: value for key, value in table.items() if key.startswith("query_location")}
         return {**planned, **place, "alias": alias}

@@ -7,6 +7,7 @@ The planner has no schemas. Where it has to assume that a name is not a column, 
 from __future__ import annotations
 
 import functools
+import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import Any
@@ -101,8 +102,15 @@ class Block:
     def aliases(self) -> dict[str, Ast]:
         """The select list's aliases, except those that a column evidently takes precedence over."""
         columns = {name for source in self.sources for name in source.columns}
-        certain = [self.select["from_table"], *functions.aggregates(self.select)]
-        columns |= {syntax.path(each)[0] for each in references(certain)}
+        columns |= {syntax.path(each)[0] for each in references(self.select["from_table"])}
+        # These clauses are evaluated before aggregates, so they cannot mean the alias of one.
+        early = [self.select[clause] for clause in ("where_clause", "group_expressions")]
+        early += functions.aggregates(self.select)
+        columns |= {syntax.path(each)[0] for each in references(early)} & {
+            item["alias"].lower()
+            for item in self.select["select_list"]
+            if functions.aggregates(item) or functions.window_functions(item)
+        }
         columns |= {syntax.path(e)[1] for e in references(self.select) if self.qualifier(e)}
         columns |= {name for source in self.sources for name in source.merged}
         found = {}
@@ -155,17 +163,19 @@ class Block:
         found = []
         for output in self.outputs:
             if output.name == UNKNOWN and output.source:
+                added, removed = _prefixes(output.item)
+                inner = removed + column.removeprefix(added)
                 renamed = [old for old, new in _renames(output.item).items() if new == column]
-                for old in (*renamed, column):
+                for old in (*renamed, inner) if column.startswith(added) else ():
                     copy = _copied(output.item, output.source, old)
-                    if copy and copy.name == column:
+                    if copy and copy.name == inner:
                         found.append(replace(copy, name=UNKNOWN))
             elif output.name in (column, UNKNOWN):
                 found.append(output)
         return found
 
     def _expand(self, item: Ast) -> Iterator[Output]:
-        if item["class"] != "STAR" or item["alias"]:
+        if item["class"] != "STAR" or (item["alias"] and not any(_prefixes(item))):
             if has_star(item) or functions.is_unnest(item):
                 yield Output(UNKNOWN, item)  # UNNEST of a struct returns its fields.
             else:
@@ -176,7 +186,7 @@ class Block:
         if not tables:
             yield Output(UNKNOWN, item)
         for source in tables:
-            for column in (UNKNOWN,) if item["expr"] else source.columns:
+            for column in (UNKNOWN,) if item["expr"] or item["alias"] else source.columns:
                 if column == UNKNOWN:
                     yield Output(UNKNOWN, item, source)
                 elif copy := _copied(item, source, column):
@@ -230,6 +240,19 @@ def _substitute(tree: Any, aliases: dict[str, Ast], used: set[str]) -> Any:
         return aliases[name]
 
     return map_columns(tree, change)
+
+
+def prefixed(star: Ast, number: int) -> tuple[Ast, Ast]:
+    """Return a star that adds a prefix to its columns' names, and one that removes it again."""
+    restored = syntax.expression(f"COLUMNS('(?s)^[$]{number}:(.*)')")
+    return {**star, "columns": True, "alias": rf"${number}:\0"}, syntax.aliased(restored, r"\1")
+
+
+def _prefixes(star: Ast) -> tuple[str, str]:
+    """Return the prefix that a star from `prefixed` adds, and the one that it removes."""
+    added = re.fullmatch(r"(\$\d+:)\\0", star["alias"])
+    removed = re.search(r"\[\$](\d+:)", syntax.literal(star["expr"] or {}, "STRING") or "")
+    return added[1] if added else "", f"${removed[1]}" if removed else ""
 
 
 def _renames(star: Ast, alias: str | None = None) -> dict[str, str]:

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from conveyor_sdk.queries.planning import functions, rewrites, scopes, syntax
+from conveyor_sdk.queries.planning.fusion import is_fusible
 from conveyor_sdk.queries.planning.graph import UNKNOWN, Relation
 from conveyor_sdk.queries.planning.scopes import Block
 from conveyor_sdk.queries.planning.syntax import Ast, Rejection
@@ -29,10 +30,10 @@ def split(block: Block, plan_rows: Callable[[Ast], Relation]) -> Block:
         alias, extra = block.sources[0].alias, []
     else:
         alias, (rest, extra) = "$joined", _flatten(block, rest)
-    if len(block.sources) > 1 or where:
+    if len(block.sources) > 1 or where or is_fusible(graph.nodes[source["table_name"]]):
         items = _needed(block, rest, assumed, extra)
         if len(block.sources) > 1:
-            rest, items = _move_stars(block, rest, items)
+            rest, items = _move_stars(rest, items)
         name = plan_rows(syntax.select(items, source, where)).name
     else:
         name = source["table_name"]
@@ -45,13 +46,15 @@ def split(block: Block, plan_rows: Callable[[Ast], Relation]) -> Block:
 
 
 def _explicit(block: Block, assumed: set[str]) -> Ast:
-    """Replace ALL, ordinals and aliases, except for the aliases in HAVING and QUALIFY."""
+    """Replace ALL, ordinals and aliases, except where HAVING and QUALIFY compare an alias."""
     select = block.select
 
     def expand(tree: Any) -> Any:
         return block.without_aliases(tree, assumed)
 
-    def partitions(part: Ast) -> Ast | None:
+    def in_calls(part: Ast) -> Ast | None:
+        if functions.is_aggregate(part):
+            return dict(expand(part))
         if part.get("class") != "WINDOW":
             return part if syntax.is_query(part) else None
         return {**part, "partitions": expand(part["partitions"])}
@@ -83,7 +86,7 @@ def _explicit(block: Block, assumed: set[str]) -> Ast:
         ],
         "group_expressions": [syntax.aliased(_unmistakable(key, []), "") for key in keys],
         "where_clause": expand(select["where_clause"]),
-        "qualify": syntax.transform(select["qualify"], partitions),
+        "qualify": syntax.transform(select["qualify"], in_calls),
     }
 
 
@@ -184,26 +187,32 @@ def _needed(block: Block, rest: Ast, assumed: set[str], extra: list[Ast]) -> lis
     return [star, *map(syntax.column, sorted(rows)), *extra]
 
 
-def _move_stars(block: Block, rest: Ast, items: list[Ast]) -> tuple[Ast, list[Ast]]:
+def _move_stars(rest: Ast, items: list[Ast]) -> tuple[Ast, list[Ast]]:
     """Expand the stars over a join in the first part, where its tables still exist.
 
     Their columns get a prefix there, which the second part removes.
     """
     moved, kept = [], []
     for index, item in enumerate(rest["select_list"]):
-        star = block.select["select_list"][index]
-        if not scopes.has_star(item):
+        changes = ("alias", "expr", "rename_list", "replace_list")
+        if item["class"] == "STAR" and not any(item[change] for change in changes):
+            first, second = scopes.prefixed(item, index)
+            moved.append(first)
+            kept.append(second)
+        else:
+            _reject_stars(item)
             kept.append(item)
-            continue
-        changed = star["class"] != "STAR" or star["alias"] or star["rename_list"]
-        if changed or star["replace_list"] or star["expr"]:
+    _reject_stars({**rest, "select_list": []})
+    return {**rest, "select_list": kept}, [*items, *moved]
+
+
+def _reject_stars(tree: Ast) -> None:
+    for part in syntax.expressions(tree):
+        if part["class"] == "STAR":
             raise Rejection(
-                star,
-                "this form of * cannot be combined with both a join and state in one SELECT; "
-                "move the join to a WITH clause",
-                "WITH joined AS (SELECT * FROM input JOIN shops USING (shop)) "
+                part,
+                "COLUMNS, REPLACE, RENAME and ORDER BY ALL are not supported in a SELECT that both "
+                "joins and combines rows; move the join to a WITH clause",
+                f"WITH joined AS ({rewrites.LOOKUP}) "
                 f"SELECT {rewrites.SLOT} AS slot, max(COLUMNS('cents')) FROM joined GROUP BY slot",
             )
-        moved.append({**star, "columns": True, "alias": f"${index}:\\0"})
-        kept.append(syntax.expression(f"COLUMNS('(?s)^[$]{index}:(.*)') AS \"\\1\""))
-    return {**rest, "select_list": kept}, [*items, *moved]

@@ -39,7 +39,7 @@ class Rejection(Exception):  # noqa: N818 - `plan_query` turns it into a `QueryE
             if (start := part.get("query_location")) is not None and start <= len(query.encode())
         ]
         if not spans:
-            return None, 1
+            return (None if self.at is None else 0), 1
         start, end = (character_index(query, offset) for offset in spans[0])
         return start, max(1, end - start)
 
