@@ -35,6 +35,10 @@ spec:
     - {from: numbers, to: windows, order: %s}
     - {from: windows, to: store}
 """
+QUERY = """
+SELECT key, time_bucket(INTERVAL 100 SECONDS, time), count(*) AS numbers, sum(number) AS total
+FROM input GROUP BY ALL
+"""
 EXPECTED = sorted(
     (str(key), len(rows), sum(rows))
     for start in range(0, ROWS, WINDOW)
@@ -87,12 +91,13 @@ class Windowed:
 
 @asynccontextmanager
 async def windowed(
-    directory: Path, order: str = "none", release: Earlier | None = None
+    directory: Path, order: str = "none", release: Earlier | None = None, query: str = ""
 ) -> AsyncIterator[Windowed]:
     """Run the pipeline with a sidecar per stage. Routers and sidecars are those of `release`."""
     environment = {
         "TABLES_DIRECTORY": str(directory),
         "TABLES_ROWS": str(ROWS),
+        "TABLES_QUERY": query,
         "HEARTBEAT_INTERVAL_SECS": "1",
     }
     path = release.program if release else program
@@ -111,11 +116,15 @@ async def windowed(
         yield pipeline
 
 
-@pytest.mark.parametrize("order", ["none", "key"])
-async def test_a_checkpoint_and_a_seek_rebuild_the_same_windows(tmp_path: Path, order: str) -> None:
+@pytest.mark.parametrize(
+    ("order", "query"), [("none", ""), ("key", ""), ("key", QUERY)], ids=["none", "key", "sql"]
+)
+async def test_a_checkpoint_and_a_seek_rebuild_the_same_windows(
+    tmp_path: Path, order: str, query: str
+) -> None:
     """The checkpoint has an open window, and every replay cuts its tables elsewhere."""
     saved = f"{tmp_path}/saved/"
-    async with windowed(tmp_path, order) as pipeline:
+    async with windowed(tmp_path, order, query=query) as pipeline:
         await pipeline.read_to(1_030)
         await pipeline.command("checkpoint", "trigger", "windowed", "--to", saved)
         await pipeline.read_to(2_050)

@@ -16,7 +16,7 @@ import pyarrow as pa
 from conveyor_sdk import run, sink, source
 from conveyor_sdk.databases import SqliteDatabase
 from conveyor_sdk.state import tumbling
-from conveyor_sdk.tables import aggregate, count, total
+from conveyor_sdk.tables import aggregate, count, sql, total
 
 DIRECTORY = Path(os.environ["TABLES_DIRECTORY"])
 
@@ -48,6 +48,9 @@ windows = aggregate(
     numbers=count(),
     total=total("number"),
 )
+if os.environ.get("TABLES_QUERY"):
+    state = SqliteDatabase(DIRECTORY / "query.sqlite")
+    windows = sql("windows", os.environ["TABLES_QUERY"], database=state)
 
 
 @sink(destination=SqliteDatabase(DIRECTORY / "output.sqlite"))

@@ -28,7 +28,14 @@ from conveyor_sdk.state.record_times import NO_RECORD
 from conveyor_sdk.state.stored_keys import AnyKeyEntries
 from conveyor_sdk.state.timers import Timers
 from conveyor_sdk.state.value_types import DeclaredType, ValueType, value_type
-from conveyor_sdk.state.window_kinds import Regular, WindowKind, microseconds, moment_of, time_of
+from conveyor_sdk.state.window_kinds import (
+    Regular,
+    WindowKind,
+    microseconds,
+    moment_of,
+    time_of,
+    tumbling,
+)
 from conveyor_sdk.state.windows import Window, Windows
 
 Duration = str | timedelta
@@ -162,6 +169,18 @@ class State:
         """
         others = [one for one in self._looked_at if one[0] != name]
         self._looked_at = [*others, (name, Progress(given_out, has_more))]
+
+    def failed_windows(self, name: str) -> list[Window]:
+        """Internal. Take the closed windows of a state, or all if there is no watermark."""
+        asked = ("failed", name)
+        if asked not in self._windows:
+            name = self._open("windows", name)
+            source = self._source(name, _type_of("windows", name, None))
+            until = HIGHEST_WATERMARK_US if self.watermark is None else self._closed_until(None)
+            windows = Windows(tumbling("1ms"), self._entries(name), until, source)
+            self._looked_at.append((name, windows))
+            self._windows[asked] = windows
+        return self._windows[asked].closed()
 
     def end(self) -> None:
         """Record that everything was emitted at the end of input."""

@@ -125,6 +125,6 @@ def _described(items: Sequence[Item]) -> str:
     when = time_of(first.moment).isoformat()
     if first.noun == "window":
         start, end = (time_of(moment).isoformat() for moment in first.entry[1:3])
-        when = f"{start} to {end}"
+        when = start if start == end else f"{start} to {end}"
     others = f" (and {len(items) - 1} more that close together)" if len(items) > 1 else ""
     return f"the {first.noun} of key {depicted(first.key)} at {when}{others} in {first.name!r}"

@@ -59,6 +59,8 @@ def _misfit(flow: Flow) -> QueryError | None:
     for node in flow.graph.plan.nodes:
         try:
             names = flow.empty(node.name).column_names if flow.is_known(node.name) else []
+            if names and node.name == flow.graph.result:
+                flow.named(flow.empty(node.name))  # Only the whole query shows ambiguous names.
         except QueryError as error:
             return error
         for name in sorted(node.absent):

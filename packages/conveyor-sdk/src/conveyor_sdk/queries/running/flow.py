@@ -108,7 +108,15 @@ class Flow:
         if reader:
             self.graph.runners[reader].add(self, source, table)
         else:
-            self.output(table)
+            self.output(self.named(table))
+
+    def named(self, results: pa.Table) -> pa.Table:
+        """Spell the columns of results as DuckDB does for the whole query."""
+        if not self.is_known(self.graph.result):
+            return results
+        streams = {node.stream: self.empty(name) for name, node in self.graph.inputs.items()}
+        names = self.columns(self.graph.plan.query, streams).column_names
+        return results.rename_columns([spelled(one, names) or one for one in results.column_names])
 
     def isolate(
         self,

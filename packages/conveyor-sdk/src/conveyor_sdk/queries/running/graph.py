@@ -9,11 +9,13 @@ from typing import Any
 import pyarrow as pa
 
 from conveyor_sdk.queries.errors import DataError, QueryError
-from conveyor_sdk.queries.plan import Input, Node, Plan, Rowwise, Windowed
+from conveyor_sdk.queries.plan import Input, Node, Plan, Rowwise, Running, Sessions, Windowed
 from conveyor_sdk.queries.result_types import distinct_names
 from conveyor_sdk.queries.running.names import spelled
 from conveyor_sdk.queries.running.nodes import RowwiseRunner, Runner, Tables
+from conveyor_sdk.queries.running.sessions import SessionsRunner
 from conveyor_sdk.queries.running.times import from_moments, is_event_time
+from conveyor_sdk.queries.running.upserts import RunningRunner
 from conveyor_sdk.queries.running.windowed import WindowedRunner
 from conveyor_sdk.queries.sandbox import Sandbox
 from conveyor_sdk.tables.row_metadata import Columns
@@ -21,6 +23,8 @@ from conveyor_sdk.tables.row_metadata import Columns
 RUNNERS: dict[type[Node], Callable[[Any], Runner[Node]]] = {
     Rowwise: RowwiseRunner,
     Windowed: WindowedRunner,
+    Sessions: SessionsRunner,
+    Running: RunningRunner,
 }
 _CACHED_RESULTS = 256
 

@@ -89,12 +89,14 @@ class Streams:
         times: The declared event-time columns, by stream.
         schemas: The declared columns, by stream. Other columns are inferred.
         is_shared: Whether one schema describes several streams, each of which has a part of it.
+        aliases: Names in the query that are not columns of an input.
     """
 
     nodes: Sequence[Input]
     times: Mapping[str, str]
     schemas: Mapping[str, pa.Schema]
-    is_shared: bool = False
+    is_shared: bool
+    aliases: frozenset[str]
 
     def node(self, upstream: str) -> Input:
         """Return the input that receives the rows of an upstream stage."""
@@ -182,7 +184,7 @@ class InputSchemas:
             for other in self.streams.nodes:
                 if schema := self.received(other.name):
                     return schema
-        for name in sorted((node.columns or frozenset()) - node.absent):
+        for name in sorted((node.columns or frozenset()) - self.streams.aliases):
             types.setdefault(spelled(name, types) or name, pa.null())
         if column:
             types[spelled(column, types) or column] = EVENT_TIME

@@ -18,7 +18,7 @@ from conveyor_sdk.queries.running.binding import check_columns
 from conveyor_sdk.queries.running.flow import Failure, Flow, Late
 from conveyor_sdk.queries.running.graph import Graph
 from conveyor_sdk.queries.running.inputs import InputSchemas, Streams, pruned, with_event_time
-from conveyor_sdk.queries.running.times import NEVER, is_finite, moments
+from conveyor_sdk.queries.running.times import NEVER, moments
 from conveyor_sdk.queries.running.tracing import traced
 from conveyor_sdk.tables.operators.base import AFTER_ALL, Operator, Rows, Step, Unfinished
 from conveyor_sdk.tables.operators.chunks import from_text, to_text
@@ -26,6 +26,8 @@ from conveyor_sdk.tables.row_metadata import Columns, with_lost_time
 
 _INHERITED, _FAILURES, _VERSION = "input columns", "failures", "version"
 """The names of facts."""
+_DATED = range(-(2**55), 2**57)
+"""The values that a dead letter can show as a time."""
 
 
 class QueryOperator(Operator):
@@ -153,6 +155,5 @@ class QueryOperator(Operator):
             {"name": list(failure.tables), "rows": list(map(to_text, failure.tables.values()))},
             metadata={"failure": json.dumps(letter)},
         )
-        moment = min(failure.moment, step.until)
-        moment = moment if is_finite(moment) else 0
+        moment = min([one for one in (failure.moment, step.until) if one in _DATED], default=0)
         return Unfinished(key, moment, moment, tables)

@@ -54,7 +54,8 @@ def query_service(
     graph = Graph(planned(times) if times else plan, sandbox, max_window_bytes)
     schemas = _by_stream("a schema", schema, names)
     is_shared = len(names) > 1 and not isinstance(schema, Mapping)
-    streams = Streams(list(graph.inputs.values()), times, schemas, is_shared)
+    aliases = frozenset(name for node in graph.plan.nodes for name in node.absent)
+    streams = Streams(list(graph.inputs.values()), times, schemas, is_shared, aliases)
     service: Transform
     if graph.keeps_state or references.names:
         service = StatefulQuery(

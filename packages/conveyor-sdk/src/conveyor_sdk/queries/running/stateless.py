@@ -80,7 +80,8 @@ class StatelessQuery(TableTransform):
                 rows, result = traced(self._flow(), source, table, self._graph.result)
                 if len(np.unique(rows)) == len(rows):  # The order of several results is undefined.
                     if len(order := np.argsort(rows)):
-                        yield rows[order], self._graph.sandbox.exported(result).take(order)
+                        result = self._graph.sandbox.exported(self._flow().named(result))
+                        yield rows[order], result.take(order)
                     return
             self._results(source, table)  # Fails sooner than the loop, if a record is bad.
         for row in range(len(table)):

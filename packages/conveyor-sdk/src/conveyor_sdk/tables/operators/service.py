@@ -25,7 +25,7 @@ from conveyor_sdk.record import Record
 from conveyor_sdk.state import State
 from conveyor_sdk.state.backends.state_table import Entry
 from conveyor_sdk.state.name_kinds import RETRY_AFTER_S, KindChanged
-from conveyor_sdk.state.window_kinds import moment_of, tumbling
+from conveyor_sdk.state.window_kinds import moment_of
 from conveyor_sdk.tables.frames import Keyed
 from conveyor_sdk.tables.operators.base import AFTER_ALL, BEFORE_ALL, Operator, Rows, Step
 from conveyor_sdk.tables.operators.chunks import ChunkCache, ChunkStore, from_text, to_text
@@ -187,7 +187,7 @@ class OperatorTransform(DatabaseTableTransform):
             entries = state.entries(_UNFINISHED)
             for key, start, end, partials in step.unfinished:
                 entries.put(Entry(json.dumps(key), start, end, to_text(partials)))
-            for window in state.windows(tumbling("1ms"), _UNFINISHED).closed():
+            for window in state.failed_windows(_UNFINISHED):
                 for table in operator.retried(step, from_text(window.value)):
                     yield self._record(step, table)
             state.report_progress(
