@@ -22,7 +22,7 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 WIRE = Path("conveyor_sdk") / "wire"
 CARRIER = Path("conveyor_sdk") / "carrier"
-COMPILED = ("loops", "payloads", "record_fields", "record_run", "record_slots")
+COMPILED = ("json_spans", "loops", "payloads", "record_fields", "record_run", "record_slots")
 """Modules of `carrier`. Each `NAME.py` is compiled as `_NAME`, with the C types in `_NAME.pxd`."""
 NATIVE = os.environ.get("CONVEYOR_NATIVE", "").lower()
 PURE = NATIVE in {"false", "0", "no", "off"}

@@ -4,14 +4,16 @@ import random
 import types
 
 import pytest
-from harness.fuzzing import csv_files, http2_frames, protobuf_loops, record_metadata
+from harness.fuzzing import csv_files, http2_frames, json_lines, protobuf_loops, record_metadata
 
 from conveyor_sdk.carrier import payloads, record_fields
 from conveyor_sdk.readers.csv.reader import CsvReader
 from conveyor_sidecar.http2.connection import Connection
 
 
-@pytest.mark.parametrize("target", [csv_files, http2_frames, protobuf_loops, record_metadata])
+@pytest.mark.parametrize(
+    "target", [csv_files, http2_frames, json_lines, protobuf_loops, record_metadata]
+)
 def test_seeds_and_their_mutations_pass(target):
     chance = random.Random(1)
     for seed in target.SEEDS:

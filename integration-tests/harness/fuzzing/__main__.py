@@ -21,8 +21,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
 OUTPUT = ROOT / "build" / "fuzzing"
-TARGETS = ("http2_frames", "protobuf_loops", "record_metadata", "csv_files")
-SANITIZED = {"protobuf_loops", "record_metadata"}
+TARGETS = ("http2_frames", "protobuf_loops", "record_metadata", "csv_files", "json_lines")
+SANITIZED = {"protobuf_loops", "record_metadata", "json_lines"}
 """The targets that run compiled code."""
 INSTRUMENTED = ["conveyor_sdk", "conveyor_sidecar"]
 INPUT_SECONDS_MAX = 2.0

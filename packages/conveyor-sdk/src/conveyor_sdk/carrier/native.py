@@ -11,12 +11,20 @@ import contextlib
 import os
 from typing import TYPE_CHECKING
 
-from conveyor_sdk.carrier import loops, payloads, record_fields, record_run, record_slots
+from conveyor_sdk.carrier import (
+    json_spans,
+    loops,
+    payloads,
+    record_fields,
+    record_run,
+    record_slots,
+)
 
 __all__ = [
     "COMPILED",
     "VARIABLE",
     "description",
+    "json_spans",
     "loops",
     "payloads",
     "record_fields",
@@ -41,6 +49,8 @@ if not TYPE_CHECKING and os.environ.get(VARIABLE, "").lower() not in {"false", "
         from conveyor_sdk.carrier import _record_fields as record_fields
     with contextlib.suppress(ImportError):
         from conveyor_sdk.carrier import _record_slots as record_slots
+    with contextlib.suppress(ImportError):
+        from conveyor_sdk.carrier import _json_spans as json_spans
 
 
 def description() -> str:

@@ -15,8 +15,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.json
 
+from conveyor_sdk.carrier import native
 from conveyor_sdk.readers.columns import UnreadableError, bisected, converted
 from conveyor_sdk.readers.jsonl.blocks import Block
+from conveyor_sdk.readers.jsonl.flat_lines import flat_table
 from conveyor_sdk.readers.jsonl.inference import is_rounded, loads_exactly
 from conveyor_sdk.readers.line_arrays import joined, line_array, line_bounds
 from conveyor_sdk.readers.row_offsets import (
@@ -69,11 +71,9 @@ class BlockParser:
         lines = every.take(numbers) if reasons else every
 
         failed: dict[int, str] = {}
-        parts = (
-            list(bisected(lambda a, b: self._table(lines[a:b]), 0, len(lines), failed))
-            if len(lines)
-            else []
-        )
+        parts = [] if reasons else self._flat(block.data, len(lines))
+        if len(lines) and not parts:
+            parts = list(bisected(lambda a, b: self._table(lines[a:b]), 0, len(lines), failed))
         reasons |= {int(numbers[n]): self._why(lines[n : n + 1], why) for n, why in failed.items()}
         numbers = numbers[without(len(numbers), failed)]
 
@@ -94,6 +94,13 @@ class BlockParser:
             if reason
         ]
         return table, RowOffsets(offsets[numbers], bad_rows)
+
+    def _flat(self, data: bytes, lines: int) -> list[pa.Table]:
+        """Return the whole block as one table, if the fast path can parse it."""
+        if not native.COMPILED or self._terminator != b"\n":
+            return []
+        table = flat_table(data, lines, self._parsed, skips_others=self._skips_others)
+        return [] if table is None else [table]
 
     def _unfit(self, data: bytes, bounds: Offsets, lines: pa.Array) -> dict[int, str]:
         """Find the lines that Arrow would misread. A blank line has an empty reason.
