@@ -11,10 +11,12 @@ from matplotlib.figure import Figure
 OURS, OTHERS, INK = "#0b7285", "#adb5bd", "#212529"
 BARS = {
     "tables": ("Conveyor, tables", OURS),
+    "sql": ("Conveyor, SQL", OURS),
     "records": ("Conveyor, per-record handler", OURS),
     "records-1-process": ("Conveyor, per record, one process", OURS),
     "flink": ("Flink SQL", OTHERS),
     "flink-2-files": ("Flink SQL, input in two files", OTHERS),
+    "flink-warm": ("Flink SQL, two files, warm JVM", OTHERS),
     "bytewax": ("Bytewax", OTHERS),
     "duckdb": ("DuckDB, one batch query", OTHERS),
 }

@@ -12,6 +12,7 @@ import tempfile
 import time
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 
 import yaml
 
@@ -20,6 +21,7 @@ from conveyor_connectors.host.sockets import HOST_SOCKET, WORKER_SOCKETS
 from conveyor_grpc.channel import LeaderChannel
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import ControlError
+from whole_jobs.nexmark import queries
 from whole_jobs.pipelines import START_TIMEOUT_S, apply_manifest, until_completed
 from whole_jobs.usage import Measurement, Usage
 
@@ -34,13 +36,28 @@ class Manifest:
 
     file: str
 
+    def pipeline(self, settings: Mapping[str, str]) -> Any:
+        """Return the document to apply."""
+        template = string.Template((MANIFESTS / self.file).read_text())
+        return yaml.safe_load(template.substitute(settings))
+
+
+@dataclasses.dataclass(frozen=True)
+class Query:
+    """The manifest of a Nexmark query."""
+
+    job: str
+
+    def pipeline(self, settings: Mapping[str, str]) -> Any:
+        """Return the document to apply."""
+        return queries.manifest(self.job, settings["JOB_INPUT"], settings["JOB_OUTPUT"])
+
 
 async def measure(
-    manifest: Manifest, directory: Path, settings: Mapping[str, str], timeout_s: float
+    manifest: Manifest | Query, directory: Path, settings: Mapping[str, str], timeout_s: float
 ) -> Measurement:
     """Measure a pipeline from `apply` until it is completed, including the start of its worker."""
-    template = string.Template((MANIFESTS / manifest.file).read_text())
-    pipeline = yaml.safe_load(template.substitute(settings))
+    pipeline = manifest.pipeline(settings)
     with tempfile.TemporaryDirectory() as short, LocalCluster(directory, {}) as cluster:
         sockets = Path(short)
         _define(cluster, sockets, settings)
@@ -66,7 +83,7 @@ async def measure(
 def _define(cluster: LocalCluster, sockets: Path, settings: Mapping[str, str]) -> None:
     policy = cluster.directory / "policy.json"
     allowed = {
-        "connectors": ["files", "map", "kafka", "postgres"],
+        "connectors": ["files", "map", "sql", "kafka", "postgres"],
         "read": [settings["JOB_INPUT"]],
         "write": [settings["JOB_OUTPUT"]],
         "connect": ["localhost:*"],

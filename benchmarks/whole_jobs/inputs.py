@@ -19,10 +19,13 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+from whole_jobs.nexmark import events, queries
+
 ROOT = Path(__file__).resolve().parents[2]
 CACHE = ROOT / "build" / "jobs"
 FLIGHTS_PER_COPY = 336_776
 COPIES = 6
+NEXMARK_EVENTS = 2_000_000
 YEARS_MAX = 30
 """Further copies share these years under other airport codes, so no time precedes 1970."""
 STRINGS = {"carrier", "tailnum", "origin", "dest", "time_hour"}
@@ -52,23 +55,28 @@ class Inputs:
 
     def of(self, job: str) -> Inputs:
         """Return the input of a job at this scale."""
+        if job in queries.QUERIES:
+            return Events(self.scale)
         whole = COPIES * FLIGHTS_PER_COPY
         return Inputs(self.scale * (ROWS_AT_SCALE_1.get(job, whole) / whole))
 
     def prepare(self, name: str) -> None:
-        """Generate a file, or the directory `small`, unless it is cached."""
+        """Generate a file or a directory, unless it is cached."""
         path = self.directory / name
         if path.exists():
             return
         print(f"generating {path.relative_to(ROOT)}", file=sys.stderr)
         path.parent.mkdir(parents=True, exist_ok=True)
         partial = path.with_name(f".{path.name}.partial")
-        if name == "small":
-            self._split(partial)
-        else:
-            with partial.open("w") as file:
-                file.writelines(self._lines(name))
+        self._write(name, partial)
         partial.replace(path)
+
+    def _write(self, name: str, path: Path) -> None:
+        if name == "small":
+            self._split(path)
+        else:
+            with path.open("w") as file:
+                file.writelines(self._lines(name))
 
     def _split(self, directory: Path) -> None:
         """Divide the lines of `flights.jsonl` among small files."""
@@ -113,6 +121,18 @@ class Inputs:
                 yield from (start + end for start in hours[hour])
 
         return itertools.islice(lines(), math.ceil(self.rows * per_copy / FLIGHTS_PER_COPY))
+
+
+class Events(Inputs):
+    """The input of the Nexmark queries: a directory for each stream."""
+
+    @property
+    def rows(self) -> int:
+        """The number of events in all streams."""
+        return max(1, round(self.scale * NEXMARK_EVENTS))
+
+    def _write(self, name: str, path: Path) -> None:
+        events.write_stream(name, self.rows, path)
 
 
 HALVES = ("halves/even.jsonl", "halves/odd.jsonl")

@@ -9,6 +9,7 @@ from typing import Any
 from consensus.rows import row
 
 from whole_jobs.inputs import Inputs
+from whole_jobs.nexmark.queries import QUERIES
 from whole_jobs.usage import Measurement
 
 Measured = Mapping[tuple[str, str], Sequence[Measurement]]
@@ -25,11 +26,14 @@ TARGETS = (
     *((job, "connectors", "tables", 1 / 0.8) for job in ("copy", "load")),
     ("stream", "connectors", "quix", 1),
     ("idle", "tables", "records", 2),
+    *(("hourly", "sql", peer, 1 / 2) for peer in (*FLINK, "flink-warm")),
+    *((job, "sql", "flink", 1 / 0.7) for job in QUERIES),
 )
 """A job, a variant, another variant, and the highest acceptable ratio of their times."""
+NEXMARK_SPEED_MIN = 1.5
 MEMORY_TARGET_MIB = 1024
-FILES_TIME_MAX, FILES_MEMORY_MAX = 12, 1.25
-"""The highest acceptable ratios for ten times the files: about linear time, and flat memory."""
+FILES_TIME_MAX, MEMORY_GROWTH_MAX = 12, 1.25
+"""The highest acceptable ratios for ten times the input: about linear time, and flat memory."""
 
 
 def result_rows(measured: Measured, inputs: Inputs) -> list[dict[str, Any]]:
@@ -77,17 +81,29 @@ def verdicts(measured: Measured) -> Iterator[str]:
         ratio = median_seconds(measured[job, variant]) / median_seconds(measured[job, other])
         yield (
             f"{_verdict(ratio <= limit)} {job}: {variant} takes {ratio:.2f} x the time of {other} "
-            f"({1 / ratio:.2f} x its speed); target: at most {limit:g} x the time"
+            f"({1 / ratio:.2f} x its speed); target: at most {limit:.3g} x the time"
         )
         if measured[job, variant][0].start_seconds:
             speed = median_seconds(measured[job, other]) / _running_seconds(measured[job, variant])
             yield f"       without the start of its worker, it has {speed:.2f} x that speed"
     yield from _files_verdicts(measured)
+    yield from _nexmark_verdict(measured)
     if runs := measured.get(("hourly", "tables")):
         peak = _peak_mib(runs)
         yield (
             f"{_verdict(peak < MEMORY_TARGET_MIB)} hourly: tables peaks at {peak:,.0f} MiB; "
             f"target: under {MEMORY_TARGET_MIB:,} MiB"
+        )
+
+
+def memory_verdicts(measured: Measured, tenfold: Measured) -> Iterator[str]:
+    """Yield a line for each variant that was also measured on ten times the input."""
+    for (job, variant), runs in tenfold.items():
+        before, after = _peak_mib(measured[job, variant]), _peak_mib(runs)
+        yield (
+            f"{_verdict(after / before <= MEMORY_GROWTH_MAX)} {job}: at ten times the input, "
+            f"{variant} needs {after / before:.2f} x the memory ({before:,.0f} to {after:,.0f} "
+            f"MiB); target: at most {MEMORY_GROWTH_MAX} x"
         )
 
 
@@ -116,9 +132,25 @@ def _files_verdicts(measured: Measured) -> Iterator[str]:
     )
     ratio = _peak_mib(many) / _peak_mib(few)
     yield (
-        f"{_verdict(ratio <= FILES_MEMORY_MAX)} files: ten times the files need {ratio:.2f} x the "
-        f"memory; target: at most {FILES_MEMORY_MAX} x"
+        f"{_verdict(ratio <= MEMORY_GROWTH_MAX)} files: ten times the files need {ratio:.2f} x the "
+        f"memory; target: at most {MEMORY_GROWTH_MAX} x"
     )
+
+
+def _nexmark_verdict(measured: Measured) -> Iterator[str]:
+    """Judge the mean only if no query is missing from it."""
+    speeds = [
+        median_seconds(measured[job, other]) / median_seconds(measured[job, variant])
+        for job, variant, other, _ in _measured_targets(measured)
+        if job in QUERIES
+    ]
+    if speeds:
+        mean = statistics.geometric_mean(speeds)
+        verdict = _verdict(mean >= NEXMARK_SPEED_MIN) if len(speeds) == len(QUERIES) else ""
+        yield (
+            f"{verdict:6} nexmark: sql has {mean:.2f} x the speed of flink, as the geometric mean "
+            f"of {len(speeds)} of {len(QUERIES)} queries; target: at least {NEXMARK_SPEED_MIN} x"
+        )
 
 
 def _running_seconds(runs: Sequence[Measurement]) -> float:

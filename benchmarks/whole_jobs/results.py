@@ -50,7 +50,7 @@ class Expected:
     def __init__(self, job: str, inputs: Path) -> None:
         self._job = job
         self._database = connect()
-        self._database.execute(f"CREATE TABLE expected AS {QUERIES[job].format(input=inputs)}")
+        self._database.execute(f"CREATE TABLE expected AS {self._query(inputs)}")
         described = self._database.execute("DESCRIBE expected").fetchall()
         self._types = {name: kind for name, kind, *_ in described}
         self.rows = self._count("FROM expected")
@@ -69,11 +69,7 @@ class Expected:
         ]
         if not files:
             raise WrongResultError(f"no output in {output}")
-        reader = {
-            "jsonl": f"read_json({files}, format = 'newline_delimited', columns = {self._types})",
-            "parquet": f"read_parquet({files}, union_by_name = true)",
-            "csv": f"read_csv({files}, header = 1, all_varchar = 1, allow_quoted_nulls = 0)",
-        }[SUFFIXES.get(self._job, "csv")]
+        reader = self._reader(sorted(files))
         columns = ", ".join(f'"{name}"::{kind} AS "{name}"' for name, kind in self._types.items())
         self._database.execute(f"CREATE OR REPLACE TABLE actual AS SELECT {columns} FROM {reader}")
         missing, surplus = (
@@ -85,6 +81,16 @@ class Expected:
                 f"of {self.rows:,} rows, {self._describe(missing, 'missing')}, "
                 f"and {self._describe(surplus, 'unexpected')}"
             )
+
+    def _query(self, inputs: Path) -> str:
+        return QUERIES[self._job].format(input=inputs)
+
+    def _reader(self, files: list[str]) -> str:
+        return {
+            "jsonl": f"read_json({files}, format = 'newline_delimited', columns = {self._types})",
+            "parquet": f"read_parquet({files}, union_by_name = true)",
+            "csv": f"read_csv({files}, header = 1, all_varchar = 1, allow_quoted_nulls = 0)",
+        }[SUFFIXES.get(self._job, "csv")]
 
     def _count(self, query: str) -> int:
         return int(self._database.execute(f"SELECT count(*) FROM ({query})").fetchall()[0][0])

@@ -14,6 +14,8 @@ from pathlib import Path
 
 from whole_jobs.environments import UnavailableError
 from whole_jobs.inputs import CACHE, Inputs
+from whole_jobs.nexmark.expected import ExpectedOfQuery
+from whole_jobs.nexmark.queries import QUERIES
 from whole_jobs.results import Expected, WrongResultError
 from whole_jobs.topic import filled_topic
 from whole_jobs.usage import Measurement
@@ -61,7 +63,8 @@ def _alternate(
     outcomes: Outcomes,
 ) -> None:
     job = variants[0].job
-    expected = Expected(job, inputs.directory) if FILES[job] else None
+    kind = ExpectedOfQuery if job in QUERIES else Expected
+    expected = kind(job, inputs.directory) if FILES[job] else None
     for run in range(1, runs + 1):
         for variant in variants:
             key = job, variant.name

@@ -12,8 +12,10 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from whole_jobs import environments, hosted, pipelines
-from whole_jobs.hosted import Manifest
+from whole_jobs.hosted import Manifest, Query
 from whole_jobs.inputs import HALVES, Inputs
+from whole_jobs.nexmark import queries
+from whole_jobs.nexmark.flink import FlinkSession
 from whole_jobs.pipelines import Program
 from whole_jobs.usage import Measurement
 
@@ -41,14 +43,19 @@ class Variant:
 
     job: str
     name: str
-    runs: Program | Manifest | Script
+    runs: Program | Manifest | Query | Script | FlinkSession
     files: tuple[str, ...] = ()
+
+    @property
+    def peer(self) -> str | None:
+        """The other tool whose virtual environment the variant needs, if any."""
+        return self.runs.environment if isinstance(self.runs, Script | FlinkSession) else None
 
     def prepare(self, inputs: Inputs) -> None:
         """Install and generate what the variant needs, or raise `UnavailableError`."""
-        if isinstance(self.runs, Script) and self.runs.environment:
-            environments.install(self.runs.environment)
-            if self.runs.environment == "flink" and self.job != "hourly":
+        if self.peer:
+            environments.install(self.peer)
+            if self.peer == "flink" and self.job != "hourly":
                 environments.fetch_parquet_jars()
         for name in (*FILES[self.job], *self.files):
             inputs.prepare(name)
@@ -59,10 +66,11 @@ class Variant:
         """Run the variant once, with its temporary files and logs in `directory`."""
         if isinstance(self.runs, Program):
             return asyncio.run(pipelines.measure(self.runs, directory, settings, timeout_s))
-        if isinstance(self.runs, Manifest):
+        if isinstance(self.runs, Manifest | Query):
             return asyncio.run(hosted.measure(self.runs, directory, settings, timeout_s))
-        peer = self.runs.environment
-        python = environments.python(peer) if peer else sys.executable
+        if isinstance(self.runs, FlinkSession):
+            return self.runs.measure(self.job, directory, settings, timeout_s)
+        python = environments.python(self.peer) if self.peer else sys.executable
         log = directory / "stderr.log"
         with (
             log.open("w") as errors,
@@ -96,6 +104,7 @@ FILES = {
     "files": ("flights.jsonl", "small"),
     "files-tenth": ("flights.jsonl", "small"),
     "idle": (),
+    **{job: tuple(queries.streams(job)) for job in queries.QUERIES},
 }
 """The jobs and their input files."""
 
@@ -110,13 +119,18 @@ def _peers(job: str) -> list[Variant]:
 
 
 RECORDS = Program("hourly_records.py", ["flights"], ["per-hour"], "hours")
+FLINK = FlinkSession()
 VARIANTS = [
     Variant(
         "hourly", "tables", Program("hourly_tables.py", ["flights"], ["flown", "per-hour"], "hours")
     ),
     Variant("hourly", "records", replace(RECORDS, processes=True)),
     Variant("hourly", "records-1-process", RECORDS),
+    Variant("hourly", "sql", Manifest("hourly.yaml")),
     *_peers("hourly"),
+    Variant(
+        "hourly", "flink-warm", Script("peers/flink_jobs.py", ("halves", "whole"), "flink"), HALVES
+    ),
     Variant("copy", "tables", Program("copy_tables.py", ["flights"], ["flown"], "archive")),
     Variant("copy", "connectors", Manifest("copy.yaml")),
     *_peers("copy"),
@@ -138,4 +152,6 @@ VARIANTS = [
     Variant("files-tenth", "connectors", Manifest("files.yaml")),
     Variant("idle", "tables", Program("idle.py", ["ticks"], ["identity"], "stopwatch")),
     Variant("idle", "records", Program("idle.py", ["ticks"], ["identity"], "stopwatch")),
+    *(Variant(job, "sql", Query(job)) for job in queries.QUERIES),
+    *(Variant(job, "flink", FLINK) for job in queries.QUERIES),
 ]

@@ -15,7 +15,6 @@ from pathlib import Path
 from pyflink.common import Configuration
 from pyflink.table import EnvironmentSettings, TableEnvironment
 
-INPUT, OUTPUT = Path(os.environ["JOB_INPUT"]), Path(os.environ["JOB_OUTPUT"])
 SETTINGS = {
     "parallelism.default": "2",
     "execution.checkpointing.interval": "10 s",
@@ -72,31 +71,43 @@ def execute(flink: TableEnvironment, job: str, flights: Path, weather: Path, out
         connector = f"'connector' = 'filesystem', 'path' = 'file://{path}'"
         flink.execute_sql(f"DROP TABLE IF EXISTS {name}")
         flink.execute_sql(f"CREATE TABLE {name} ({columns}) WITH ({connector}, {options})")
-    submitted = flink.execute_sql(f"INSERT INTO results {query}")
+    return timed(flink, f"INSERT INTO results {query}")
+
+
+def timed(flink: TableEnvironment, statement: str) -> float:
+    """Submit a job, and return the seconds from then until its end."""
+    submitted = flink.execute_sql(statement)
     began = time.monotonic()
     submitted.wait()
     return time.monotonic() - began
 
 
-def sample(name: str) -> Path:
+def sample(file: Path) -> Path:
     """Copy the first lines of an input file, if the job has it, to the working directory."""
-    if (INPUT / name).exists():
-        with (INPUT / name).open() as lines:
-            Path(name).write_text("".join(itertools.islice(lines, 1000)))
-    return Path(name).resolve()
+    if file.exists():
+        with file.open() as lines:
+            Path(file.name).write_text("".join(itertools.islice(lines, 1000)))
+    return Path(file.name).resolve()
 
 
-def main(job: str, flights: str) -> None:
-    """Run the job on a sample, so that the JVM has loaded its classes, and then measure it."""
-    if job != "hourly":
+def environment(more: dict[str, str], *, parquet: bool) -> TableEnvironment:
+    """Start the JVM, with `more` settings."""
+    if parquet:
         os.environ["HADOOP_CLASSPATH"] = f"{os.environ['JOB_JARS']}/*"
     configuration = Configuration()
-    for name, value in SETTINGS.items():
+    for name, value in (SETTINGS | more).items():
         configuration.set_string(name, value)
     settings = EnvironmentSettings.new_instance().in_streaming_mode()
-    flink = TableEnvironment.create(settings.with_configuration(configuration).build())
-    execute(flink, job, sample("flights.jsonl"), sample("weather.jsonl"), Path("warm-up").resolve())
-    print(execute(flink, job, INPUT / flights, INPUT / "weather.jsonl", OUTPUT))
+    return TableEnvironment.create(settings.with_configuration(configuration).build())
+
+
+def main(job: str, flights: str, warm_up: str = "sample") -> None:
+    """Warm the JVM up on a `sample` or on the `whole` input, and then measure the job."""
+    inputs, output = Path(os.environ["JOB_INPUT"]), Path(os.environ["JOB_OUTPUT"])
+    flink, weather = environment({}, parquet=job != "hourly"), inputs / "weather.jsonl"
+    first = inputs / flights if warm_up == "whole" else sample(inputs / "flights.jsonl")
+    execute(flink, job, first, sample(weather), Path("warm-up").resolve())
+    print(execute(flink, job, inputs / flights, weather, output))
 
 
 if __name__ == "__main__":

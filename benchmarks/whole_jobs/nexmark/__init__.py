@@ -1,0 +1,1 @@
+"""The Nexmark benchmark: an online auction with people, auctions and bids."""
