@@ -137,6 +137,35 @@ class Sessions(Node):
 
 
 @dataclass(frozen=True, slots=True)
+class JoinSide:
+    """An input of a `Joined` node.
+
+    Attributes:
+        time: The time that the join compares.
+        reach: The least and the greatest offset of a match's time from it, in microseconds.
+        final: Returns the results of rows that can get no further match, given all their matches.
+        check: Evaluates the join keys, to find a bad row on arrival.
+    """
+
+    time: Time
+    reach: tuple[int, int]
+    final: str = ""
+    check: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Joined(Node):
+    """A join of two streams within a time bound.
+
+    Attributes:
+        sql: Returns the results of the matching pairs. Empty for a semi or anti join.
+    """
+
+    sides: tuple[JoinSide, JoinSide]
+    sql: str
+
+
+@dataclass(frozen=True, slots=True)
 class Plan:
     """A query as nodes. The last one is the result.
 
