@@ -101,7 +101,7 @@ class IntervalJoin(Operator):
         low_times, high_times = due(table) + low, due(table) + high
         shelf = step.shelf(_RIGHT if side == _LEFT else _LEFT)
         keys = conformed(table, self._key_types(step))
-        for part in _gathered(shelf.between(int(low_times.min()), int(high_times.max()))):
+        for part in gathered(shelf.between(int(low_times.min()), int(high_times.max()))):
             stored = candidates(part, table, self._on)
             ids, stored_ids = shared_ids(keys, conformed(stored, keys.schema), self._on)
             yield stored, *within_reach(ids, low_times, high_times, stored_ids, due(stored))
@@ -141,7 +141,7 @@ class IntervalJoin(Operator):
         return Columns(self._on[0], step.store.facts.get(_TIME_COLUMN, ""))
 
 
-def _gathered(tables: Iterator[pa.Table]) -> Iterator[pa.Table]:
+def gathered(tables: Iterator[pa.Table]) -> Iterator[pa.Table]:
     """Concatenate consecutive tables to parts of about `STEP_ROWS` rows."""
     part, rows = [], 0
     for table in tables:
