@@ -9,8 +9,18 @@ from typing import Any
 import pyarrow as pa
 
 from conveyor_sdk.queries.errors import DataError, QueryError
-from conveyor_sdk.queries.plan import Input, Node, Plan, Rowwise, Running, Sessions, Windowed
+from conveyor_sdk.queries.plan import (
+    Input,
+    Joined,
+    Node,
+    Plan,
+    Rowwise,
+    Running,
+    Sessions,
+    Windowed,
+)
 from conveyor_sdk.queries.result_types import distinct_names
+from conveyor_sdk.queries.running.joined import JoinedRunner
 from conveyor_sdk.queries.running.names import spelled
 from conveyor_sdk.queries.running.nodes import RowwiseRunner, Runner, Tables
 from conveyor_sdk.queries.running.sessions import SessionsRunner
@@ -22,6 +32,7 @@ from conveyor_sdk.tables.row_metadata import Columns
 
 RUNNERS: dict[type[Node], Callable[[Any], Runner[Node]]] = {
     Rowwise: RowwiseRunner,
+    Joined: JoinedRunner,
     Windowed: WindowedRunner,
     Sessions: SessionsRunner,
     Running: RunningRunner,

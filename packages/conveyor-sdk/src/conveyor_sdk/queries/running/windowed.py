@@ -12,6 +12,7 @@ import pyarrow as pa
 from conveyor_sdk.queries.errors import LimitError
 from conveyor_sdk.queries.plan import Time, Windowed
 from conveyor_sdk.queries.running.flow import Flow
+from conveyor_sdk.queries.running.join_inputs import check_comparable
 from conveyor_sdk.queries.running.lateness import earliest_accepted, frontier_at
 from conveyor_sdk.queries.running.nodes import FAILURES, Runner, Tables
 from conveyor_sdk.queries.running.times import moments
@@ -36,6 +37,7 @@ class WindowedRunner(Runner[Windowed]):
 
     def empty(self, flow: Flow, inputs: Tables) -> pa.Table:
         """See `Runner`."""
+        check_comparable(flow, self.node.windows)
         if (partials := self.node.partials) is None:
             return flow.columns(self.node.sql, inputs)
         merged = flow.columns(partials.merge, {_PARTIALS: flow.columns(partials.start, inputs)})
