@@ -128,6 +128,16 @@ def test_json_fields_widen(declare: Declare, value: str, expected: float) -> Non
     assert values(response, failures=1) == [expected]
 
 
+def test_a_narrower_reference_table_does_not_round_stored_values(declare: Declare) -> None:
+    def with_rate(rate: float) -> Any:
+        query = f"SELECT {HOUR}, sum(rate) AS v FROM input JOIN rates USING (n) GROUP BY ALL"
+        return declare(query, tables={"rates": pa.table({"n": [1], "rate": [rate]})})
+
+    call(with_rate(1.5), 0, table((0, 1)))
+    assert "do not fit" in call(with_rate(2), 60, table((60, 1))).failures[0].reason
+    assert values(call(with_rate(2.0), 60, table((60, 1)))) == [1.5]
+
+
 def test_declared_types_are_exact_and_may_be_absent(declare: Declare) -> None:
     stage = declare(hourly("sum(n)"), schema=pa.schema({"n": pa.decimal128(20, 2)}))
     call(stage, 0, record(0))

@@ -8,6 +8,7 @@ node with state belong to no input of this call, so those that fail are set asid
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -15,7 +16,7 @@ import numpy as np
 import pyarrow as pa
 
 from conveyor_sdk.errors import Reject
-from conveyor_sdk.queries.errors import LimitError
+from conveyor_sdk.queries.errors import DataError, LimitError, QueryError
 from conveyor_sdk.queries.plan import Node, Time
 from conveyor_sdk.queries.running.names import spelled
 from conveyor_sdk.queries.running.nodes import FAILURES, Runner, Tables
@@ -195,11 +196,26 @@ class Flow:
             if column is None or column.null_count == len(table):
                 column = pa.nulls(len(table), field.type)
             elif column.type != field.type:
-                tables = {"$old": table.select([field.name]), "$new": like.select([field.name])}
-                sql = 'SELECT cast_to_type(#1, (FROM "$new")) FROM "$old"'
-                column = self.run(sql, tables)[0].cast(field.type)
+                column = self._cast(table.select([field.name]), like.select([field.name]))
             columns.append(column)
         return pa.Table.from_arrays(columns, schema=like.schema)
+
+    def _cast(self, old: pa.Table, new: pa.Table) -> pa.ChunkedArray:
+        """Convert one column. Inputs only widen, but a reference table can change in any way."""
+        sql = 'SELECT cast_to_type(#1, (FROM "$new")) FROM "$old"'
+        before, now = old[0].type, new[0].type
+        with suppress(DataError):
+            cast = self.run(sql, {"$old": old, "$new": new})
+            may_narrow = not (pa.types.is_floating(now) or pa.types.is_nested(now))
+            if (
+                not may_narrow
+                or self.run(sql, {"$old": cast, "$new": old[:0]})[0].cast(before) == old[0]
+            ):
+                return cast[0].cast(now)
+        raise QueryError(
+            f"stored values of type {before} do not fit {now}, which the query now computes",
+            rewrite="If a reference table has changed, restore the former types of its columns.",
+        )
 
     def shelf(self, name: str, like: pa.Table | Callable[[], pa.Table]) -> Shelf:
         """Return stored rows, which are read with the columns of `like` and `DUE`."""

@@ -103,6 +103,8 @@ class QueryOperator(Operator):
             raise Reject(letter["error"])
         if letter["signature"] != self.signature and (why := self.misfit(letter["signature"])):
             raise Reject(f"these rows were stored by another query: {why}")
+        for name, columns in letter["inputs"].items():  # Another query may have run meanwhile.
+            step.widen(name, from_text(columns).schema, ())
         flow = self._flow(step)
         flow.is_redrive = True
         tables = {one["name"]: from_text(one["rows"]) for one in partials.to_pylist()}
@@ -150,6 +152,10 @@ class QueryOperator(Operator):
             "is_stored": failure.is_stored,
             "error": str(failure.error),
             "signature": self.signature,
+            "inputs": {
+                name: to_text(pa.Table.from_batches([], step.schema(name)))
+                for name in self._graph.inputs
+            },
         }
         tables = pa.table(
             {"name": list(failure.tables), "rows": list(map(to_text, failure.tables.values()))},

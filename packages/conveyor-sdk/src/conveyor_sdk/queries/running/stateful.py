@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 import numpy as np
 
@@ -13,7 +14,7 @@ from conveyor_sdk.queries.errors import QueryError
 from conveyor_sdk.queries.references import References
 from conveyor_sdk.queries.running.binding import stopping
 from conveyor_sdk.queries.running.graph import Graph
-from conveyor_sdk.queries.running.inputs import Streams
+from conveyor_sdk.queries.running.inputs import Streams, with_event_time
 from conveyor_sdk.queries.running.names import quoted
 from conveyor_sdk.queries.running.operator import QueryOperator
 from conveyor_sdk.state import State
@@ -88,6 +89,7 @@ class StatefulQuery(OperatorTransform):
                     position=max(self._graph.plan.query.lower().find(node.event_time), 0),
                     length=len(column),
                 )
+            batch = replace(batch, received=with_event_time(batch.table, column))
             return self._dated_rows(step, batch, column)
         fact = f"time column of {node.name}"  # A redriven row of a table does not name it.
         column = step.store.facts[fact] = column or step.store.facts.get(fact, "")

@@ -37,6 +37,7 @@ class StatelessQuery(TableTransform):
         self._graph, self._streams = graph, streams
         self._received: dict[str, pa.Schema] = {}
         self._inferred = dict.fromkeys(graph.inputs, pa.schema([]))
+        self._time_columns: dict[str, str] = {}
         super().__init__(self._handle, Options(name), Limits(), TableOptions())
         self.reader = UnparsedReader(None, joins_tables=False, splits_headers=False)
         self.input = replace(self.input, batched=True)
@@ -54,7 +55,9 @@ class StatelessQuery(TableTransform):
     def _outputs_of(self, batch: Batch) -> Iterator[Keyed]:
         node = self._streams.node(batch.upstream)
         batch, inferred = self._streams.typed(node, batch, self._inferred[node.name])
-        inherited = Columns(batch.columns.key, self._streams.time_column(node, batch))
+        # A redriven row of a table does not name its event-time column.
+        time = self._streams.time_column(node, batch) or self._time_columns.get(node.name, "")
+        self._time_columns[node.name], inherited = time, Columns(batch.columns.key, time)
         whole = with_event_time(batch.table, inherited.event_time)
         table = pruned(node, whole, self._received.get(node.name))
         received = self._received | {node.name: table.schema}
