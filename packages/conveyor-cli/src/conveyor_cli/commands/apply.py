@@ -120,8 +120,9 @@ def validate(context: CommandContext, *, paths: Sequence[str]) -> None:
     """Check manifests without contacting a cluster.
 
     Reports every problem with its file, line and key, including those in the config of an installed
-    connector. Values with secret references are left to the connector host. To also check that the
-    services exist and have the required capabilities, use `conveyor apply --dry-run`.
+    connector and in a SQL query. Values with secret references are left to the connector host. To
+    also check that the services exist and have the required capabilities, use
+    `conveyor apply --dry-run`.
     """
     form = context.output
     load_project_env()

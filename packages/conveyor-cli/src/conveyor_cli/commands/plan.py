@@ -23,15 +23,15 @@ from conveyor_cli.display.forecast_views import (
     pipeline_lines,
 )
 from conveyor_cli.display.output import print_data
+from conveyor_cli.display.query_views import queries_data, query_lines
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
 from conveyor_cli.manifests import read_checked
 from conveyor_config import Manifests
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.wire import admin_pb2 as wire
-from conveyor_operations.pipelines.applying import SECONDS_EACH
+from conveyor_operations.pipelines.applying import SECONDS_EACH, submit
 from conveyor_operations.pipelines.rejections import ALL_STAGES, after_rejection
 from conveyor_raft.cli.lazy_group import examples
-from conveyor_registry.model import too_much
 
 _WORDS = {
     wire.APPLY_OUTCOME_CREATED: ("new", "+", "green"),
@@ -58,7 +58,8 @@ def plan(context: CommandContext, *, paths: Sequence[str], allow_reset: bool) ->
     For each document, the plan shows whether it is new and which keys change. For each pipeline, it
     shows which stages start, stop or keep running, what moves between sidecars, whether records are
     redelivered, and what the pipeline would wait for. Lines that begin with ! name state that would
-    be lost and sources that would be read again.
+    be lost and sources that would be read again. For each SQL stage, it shows what the query stores
+    and when it emits.
 
     The routers run their planner on a copy of the cluster's current state, so running pipelines are
     not affected. Exits with 0 if an apply would change nothing, with 6 if it would change
@@ -67,16 +68,14 @@ def plan(context: CommandContext, *, paths: Sequence[str], allow_reset: bool) ->
     manifests = read_checked(paths)
     for warning in manifests.warnings:
         click.secho(shown(str(warning)), fg="yellow", err=True)
-    sent = [document.canonical() for document in manifests.documents]
-    refusal = too_much(sent)
-    if refusal:
-        raise CommandFailed(refusal)
 
     async def work(client: RouterAdminClient) -> wire.ApplyResponse:
         allowed = ALL_STAGES if allow_reset else ()
-        return await client.apply(sent, dry_run=True, forecast=True, allow_reset=allowed)
+        return await submit(
+            client, manifests.documents, dry_run=True, forecast=True, allow_reset=allowed
+        )
 
-    response = context.with_extra_time(FORECAST_S + len(sent) * SECONDS_EACH).run(work)
+    response = context.with_extra_time(FORECAST_S + len(manifests) * SECONDS_EACH).run(work)
     for line in problem_lines(manifests, response):
         click.echo(line, err=True)
     outcomes = Counter(answer.outcome for answer in response.documents)
@@ -108,14 +107,19 @@ def plan(context: CommandContext, *, paths: Sequence[str], allow_reset: bool) ->
 def _lines(manifests: Manifests, response: wire.ApplyResponse) -> Iterator[str]:
     """Yield each changed document with its pipeline's forecast, and then a summary line."""
     pipelines = {one.pipeline: one for one in response.forecast.pipelines}
+    documents = manifests.documents
     for manifest, answer in zip(manifests, response.documents, strict=True):
         word, sign, colour = _WORDS.get(answer.outcome, ("unknown", "?", None))
-        if answer.outcome == wire.APPLY_OUTCOME_UNCHANGED:
+        queries = queries_data(manifest.document, documents)
+        if answer.outcome == wire.APPLY_OUTCOME_UNCHANGED and not queries:
             continue
         key = manifest.document.key
         yield click.style(f"{sign} {key} is {word}", fg=colour)
         if answer.outcome == wire.APPLY_OUTCOME_UPDATED:
             yield from change_lines(document_before(answer), manifest.document)
+        for query in queries:
+            yield f"  query of stage {query['stage']!r}"
+            yield from (f"  {line}" for line in query_lines(query))
         yield from effect_lines(answer.effects)
         if answer.kind == "Pipeline" and (
             own := pipelines.pop(f"{key.namespace}/{key.name}", None)
@@ -142,6 +146,7 @@ def _print_data(
         "revision": response.revision,
         "documents": [
             document_data(manifest, document_before(answer), answer)
+            | {"queries": queries_data(manifest.document, manifests.documents)}
             for manifest, answer in zip(manifests, response.documents, strict=True)
         ],
         "pipelines": forecast_data(response.forecast),

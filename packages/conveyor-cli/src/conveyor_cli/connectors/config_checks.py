@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from conveyor_config import Located, Manifest, Manifests, ManifestsRefused
 from conveyor_connectors.catalog import Catalog, ConnectorUnavailableError
 from conveyor_connectors.validation import check_written
+from conveyor_operations.pipelines.queries import can_plan
 from conveyor_registry.model import (
     Pipeline,
     Problem,
@@ -68,7 +69,14 @@ def checked(manifests: Manifests, catalog: Catalog | None = None) -> Manifests:
     """
     catalog = catalog or Catalog()
     found = [one for manifest in manifests for one in _of_document(manifest, catalog)]
-    found += (one for _, use in connector_uses(manifests) for one in _of_stage(use, catalog))
+    uses = list(connector_uses(manifests))
+    for pipeline, use in uses:
+        name, kind = use.connector.name, use.stage.kind.lower()
+        own = _problems(catalog, name, kind, use.connector.config)
+        if name == "sql" and not own:
+            connectors = {one.stage.id: one.connector for of, one in uses if of is pipeline}
+            own = _of_query(pipeline, use.stage.id, connectors)
+        found += _of_stage(use, own)
     # An error replaces the general warning about a value that looks like a secret.
     wrong = {(one.place, one.problem.path) for one in found if one.is_error}
     earlier = [one for one in manifests.warnings if (one.place, one.problem.path) not in wrong]
@@ -91,11 +99,22 @@ def _of_document(manifest: Manifest, catalog: Catalog) -> Iterator[Located]:
             yield _located(manifest, ("spec", "config"), problem)
 
 
-def _of_stage(use: ConnectorUse, catalog: Catalog) -> Iterator[Located]:
-    """Check a stage's effective config, and report each key in the document that sets it."""
+def _of_query(
+    pipeline: Pipeline, stage: str, connectors: Mapping[str, StageConnector]
+) -> list[Problem]:
+    if not can_plan():
+        message = "the query is not checked; install conveyor-cli with its `sql` extra"
+        return [Problem.warning(("query",), message)]
+    from conveyor_cli.connectors.query_checks import query_problems  # noqa: PLC0415 - needs DuckDB
+
+    return list(query_problems(pipeline, stage, connectors))
+
+
+def _of_stage(use: ConnectorUse, problems: list[Problem]) -> Iterator[Located]:
+    """Report each problem of a stage's effective config in the document that sets its key."""
     path, kind = ("spec", "stages", use.index), use.stage.kind.lower()
-    for problem in _problems(catalog, use.connector.name, kind, use.connector.config):
-        if not _is_error(problem):
+    for problem in problems:
+        if not _is_error(problem) and not problem.path:
             if use.service is None:
                 yield _located(use.manifest, (*path, kind), problem)
         elif use.service and problem.path and problem.path[0] not in (use.stage.config or ()):

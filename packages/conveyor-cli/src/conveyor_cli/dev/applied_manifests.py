@@ -26,6 +26,7 @@ from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import ControlError, NotFoundError
 from conveyor_grpc.wire.admin_pb2 import APPLY_OUTCOME_REFUSED, APPLY_OUTCOME_UNCHANGED
 from conveyor_operations.pipelines.pausing import enable
+from conveyor_operations.pipelines.queries import incompatible_state
 from conveyor_operations.pipelines.rejections import unconfirmed
 from conveyor_registry.core.data_effects import EffectKind
 from conveyor_registry.model import AnyDocument, Pipeline, document_of
@@ -43,7 +44,7 @@ class AppliedManifests:
         record: A file that stores the pipelines' names between runs.
 
     Attributes:
-        paused: The IDs of the pipelines to apply in a paused state.
+        paused: The IDs of the pipelines to apply in a paused state, for a replay with empty state.
     """
 
     def __init__(self, admin: RouterAdminClient, screen: Screen, record: Path) -> None:
@@ -124,7 +125,9 @@ class AppliedManifests:
         sent = [self._as_applied(one).canonical() for one in manifests.documents]
         problems, outcomes, is_held = await self._renamed_pipelines(sent, file), [], False
         if not problems:
-            response = await self._admin.apply(sent)
+            stale = await incompatible_state(self._admin, manifests.documents)
+            replayed = [stage for stage in stale if stage.rpartition("/")[0] in self.paused]
+            response = await self._admin.apply(sent, incompatible_state=stale, allow_reset=replayed)
             is_held = all(one.outcome != APPLY_OUTCOME_REFUSED for one in response.documents)
             problems = list(problem_lines(manifests, response))
             if unconfirmed(response):

@@ -13,7 +13,7 @@ from conveyor_registry.core.data_effects import EffectKind
 allow_reset_option = click.option(
     "--allow-reset",
     is_flag=True,
-    help="Allow a renamed or removed stage to lose its state or positions.",
+    help="Allow a renamed, removed or changed stage to lose its state or positions.",
 )
 
 

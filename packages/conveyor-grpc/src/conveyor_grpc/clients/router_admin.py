@@ -37,6 +37,7 @@ class RouterAdminClient:
         nothing_under_way: bool = False,
         allow_reset: Sequence[str] = (),
         renames: Mapping[str, str] | None = None,
+        incompatible_state: Mapping[str, str] | None = None,
     ) -> wire.ApplyResponse:
         """Apply documents atomically.
 
@@ -52,6 +53,8 @@ class RouterAdminClient:
                 `namespace/pipeline/stage`. `*` allows all.
             renames: When restoring a checkpoint, maps stage IDs in the document to current stage
                 IDs.
+            incompatible_state: Why a transform cannot use its state with its new config, by
+                `namespace/pipeline/stage`. The state is reset if `allow_reset` confirms that.
 
         Returns:
             One entry per document. A rejected document has problems in its entry and does not
@@ -70,6 +73,7 @@ class RouterAdminClient:
                 nothing_under_way=nothing_under_way,
                 allow_reset=allow_reset,
                 renames=renames,
+                incompatible_state=incompatible_state,
             ),
             timeout_s=self._timeout_s,
             repeatable=expected_revision == 0,

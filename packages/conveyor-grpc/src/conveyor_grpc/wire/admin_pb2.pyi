@@ -120,6 +120,26 @@ class ApplyRequest(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class IncompatibleStateEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     DOCUMENTS_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
     EXPECTED_REVISION_FIELD_NUMBER: _builtins.int
@@ -127,6 +147,7 @@ class ApplyRequest(_message.Message):
     NOTHING_UNDER_WAY_FIELD_NUMBER: _builtins.int
     ALLOW_RESET_FIELD_NUMBER: _builtins.int
     RENAMES_FIELD_NUMBER: _builtins.int
+    INCOMPATIBLE_STATE_FIELD_NUMBER: _builtins.int
     dry_run: _builtins.bool
     expected_revision: _builtins.int
     """If not 0, the request is rejected if another apply has happened since this revision."""
@@ -151,6 +172,12 @@ class ApplyRequest(_message.Message):
         is restored (`nothing_under_way`, pipeline disabled).
         """
 
+    @_builtins.property
+    def incompatible_state(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """Transforms that cannot use their state with the new config, and why. Only the client can tell,
+        because the routers do not plan SQL. Keys are as in `allow_reset`, which must confirm each reset.
+        """
+
     def __init__(
         self,
         *,
@@ -161,10 +188,11 @@ class ApplyRequest(_message.Message):
         nothing_under_way: _builtins.bool = ...,
         allow_reset: _abc.Iterable[_builtins.str] | None = ...,
         renames: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        incompatible_state: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_reset", b"allow_reset", "documents", b"documents", "dry_run", b"dry_run", "expected_revision", b"expected_revision", "forecast", b"forecast", "nothing_under_way", b"nothing_under_way", "renames", b"renames"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_reset", b"allow_reset", "documents", b"documents", "dry_run", b"dry_run", "expected_revision", b"expected_revision", "forecast", b"forecast", "incompatible_state", b"incompatible_state", "nothing_under_way", b"nothing_under_way", "renames", b"renames"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

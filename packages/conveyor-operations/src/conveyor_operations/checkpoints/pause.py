@@ -158,7 +158,12 @@ class PipelinePause:
         """
         self._check(await document_now(self._client, self._ref))
 
-    async def resume_with(self, document: bytes, allow_reset: Sequence[str] = ()) -> None:
+    async def resume_with(
+        self,
+        document: bytes,
+        allow_reset: Sequence[str] = (),
+        incompatible_state: Mapping[str, str] | None = None,
+    ) -> None:
         """Apply a new document and resume the pipeline in one atomic step.
 
         Raises:
@@ -182,6 +187,7 @@ class PipelinePause:
                     refusal,
                     expected_revision=found.revision,
                     allow_reset=allow_reset,
+                    incompatible_state=incompatible_state,
                 )
                 self.resumes, self._holder = False, ""
                 return

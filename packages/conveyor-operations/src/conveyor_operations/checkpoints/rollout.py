@@ -17,6 +17,7 @@ from conveyor_operations.checkpoints.restoring import restore
 from conveyor_operations.checkpoints.saving import write_failures
 from conveyor_operations.checkpoints.trial import Trial, watch
 from conveyor_operations.errors import RejectedError
+from conveyor_operations.pipelines.queries import incompatible_state
 from conveyor_operations.pipelines.reference import PipelineRef
 from conveyor_operations.pipelines.rejections import outcome_word
 from conveyor_operations.results import SwitchFailedError, SwitchResult
@@ -90,6 +91,7 @@ class Rollout:
             dry_run=True,
             nothing_under_way=True,
             allow_reset=self.allow_reset,
+            incompatible_state=await incompatible_state(client, [self.document]),
         )
         review(preview)
         if outcome_word(preview.documents[0]) == "unchanged":

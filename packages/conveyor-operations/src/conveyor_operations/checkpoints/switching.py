@@ -27,6 +27,7 @@ from conveyor_operations.errors import (
     RejectedError,
     UnavailableError,
 )
+from conveyor_operations.pipelines.queries import incompatible_state
 from conveyor_operations.pipelines.reference import PipelineRef
 from conveyor_registry.core.stage_databases import NOT_REACHED, name_of
 from conveyor_registry.model import Pipeline
@@ -79,11 +80,12 @@ async def switch(
     """
     ref = PipelineRef(document.namespace, document.name)
     statuses = []
+    incompatible = await incompatible_state(client, [document])
 
     async def go_on(savepoint: SharedCheckpoint, pause: PipelinePause) -> None:
         progress.say(f"savepoint stored; to roll back, run `{rollback_command(savepoint.name)}`")
         statuses.append(pause.status)
-        await pause.resume_with(document.canonical(), allow_reset)
+        await pause.resume_with(document.canonical(), allow_reset, incompatible)
 
     running = await client.pipeline_status(ref.name, namespace=ref.namespace)
     _check_running(running)

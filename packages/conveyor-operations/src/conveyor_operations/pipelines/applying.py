@@ -9,6 +9,7 @@ from conveyor_config import ConfigError, Manifests, ManifestsRefused, load_manif
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_operations.errors import RejectedError
+from conveyor_operations.pipelines.queries import incompatible_state
 from conveyor_registry.model import AnyDocument, too_much
 
 SECONDS_EACH = 0.05
@@ -49,6 +50,7 @@ async def submit(
     documents: Sequence[AnyDocument],
     *,
     dry_run: bool = False,
+    forecast: bool = False,
     allow_reset: Sequence[str] = (),
 ) -> wire.ApplyResponse:
     """Apply documents atomically. The response reports rejected documents; see `rejections`.
@@ -59,4 +61,10 @@ async def submit(
     sent = [document.canonical() for document in documents]
     if excess := too_much(sent):
         raise RejectedError(excess)
-    return await client.apply(sent, dry_run=dry_run, allow_reset=allow_reset)
+    return await client.apply(
+        sent,
+        dry_run=dry_run,
+        forecast=forecast,
+        allow_reset=allow_reset,
+        incompatible_state=await incompatible_state(client, documents),
+    )

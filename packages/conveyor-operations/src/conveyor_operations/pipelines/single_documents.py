@@ -19,6 +19,7 @@ async def apply_one(
     dry_run: bool = False,
     allow_reset: Sequence[str] = (),
     renames: Mapping[str, str] | None = None,
+    incompatible_state: Mapping[str, str] | None = None,
 ) -> wire.AppliedDocument:
     """Apply a document; see `RouterAdminClient.apply`.
 
@@ -31,6 +32,7 @@ async def apply_one(
         dry_run: Only check whether the routers would accept the document.
         allow_reset: Stages whose state or positions may be discarded.
         renames: For a restored document, the current ID of each of its stages.
+        incompatible_state: The transforms that cannot use their state any more, and why.
 
     Raises:
         ConflictError: The revision has changed.
@@ -44,6 +46,7 @@ async def apply_one(
         dry_run=dry_run,
         allow_reset=allow_reset,
         renames=renames,
+        incompatible_state=incompatible_state,
     )
     (answer,) = response.documents
     if answer.outcome == wire.APPLY_OUTCOME_REFUSED:

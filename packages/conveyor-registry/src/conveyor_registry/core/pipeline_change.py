@@ -50,6 +50,7 @@ class PipelineChange:
         restored: If the document comes from a checkpoint, the current ID of each stage by its ID
             there. The caller then replaces all state and positions, so nothing counts as lost.
         dead_letters: The number of dead letters that the pipeline has.
+        incompatible: Why a transform cannot use its state any more, by its current ID.
 
     Attributes:
         before: The current document.
@@ -65,6 +66,7 @@ class PipelineChange:
         *,
         restored: Mapping[str, str] | None = None,
         dead_letters: int = 0,
+        incompatible: Mapping[str, str] | None = None,
     ) -> None:
         self._state = state
         self._matcher = matcher
@@ -73,6 +75,7 @@ class PipelineChange:
         self._after = after
         self._is_restore = restored is not None
         self._dead_letters = dead_letters
+        self._incompatible = incompatible or {}
         self._old_ids = {stage.id for stage in before.stages}
         if restored is None:
             self.renames = pending_renames(before, after)
@@ -97,6 +100,7 @@ class PipelineChange:
             found += self._of_removed(stage)
         for new, old in self._continued.items():
             found += self._of_other_service(self.before.stage(old), self._after.stage(new))
+            found += self._of_incompatible(self.before.stage(old))
         return found
 
     def problems(self) -> Iterator[Problem]:
@@ -161,7 +165,7 @@ class PipelineChange:
     def commands(self) -> list[SingleCommand]:
         """Return the commands to commit before the document, once all effects are confirmed."""
         lost = {one.stage for one in self.effects if one.remedy}
-        resets = lost & {stage.id for stage in self._removed}
+        resets = lost & {*self._incompatible, *(stage.id for stage in self._removed)}
         return list(storage_commands(self._state, self._record, self.renames, resets))
 
     def _renamed(self, new: str, old: str) -> DataEffect:
@@ -169,7 +173,7 @@ class PipelineChange:
         kept = "record IDs"
         if stage.kind is ServiceKind.SOURCE:
             kept = "positions, record IDs"
-        elif keeps_state(self._matcher, self._record, stage):
+        elif keeps_state(self._matcher, self._record, stage) and old not in self._incompatible:
             kept = "state, deduplication records"
         elif stage.kind is ServiceKind.SINK:
             kept = "deduplication records"
@@ -272,6 +276,24 @@ class PipelineChange:
                 f" service and rename {old.service}.state.sqlite* to {new.service}.state.sqlite*)"
             )
         yield DataEffect(old.id, EffectKind.STATE_LOST, message, remedy)
+
+    def _of_incompatible(self, stage: Stage) -> Iterator[DataEffect]:
+        why = self._incompatible.get(stage.id)
+        if why and stage.kind is ServiceKind.TRANSFORM and self._may_have_processed(stage):
+            message = f"the state of stage {stage.id!r} is lost: {why:.1000}"
+            remedy = "Undo the change, or make it in an additional stage"
+            yield DataEffect(stage.id, EffectKind.STATE_LOST, message, remedy)
+
+    def _may_have_processed(self, stage: Stage) -> bool:
+        """Return False if no input was acknowledged, as when a query has a misspelled column."""
+        of, upstream = self._record.pipeline_id, Graph.of(self.before).ancestors([stage.id])
+        read = {one.stage for one in self._state.positions_of(of) if one.ordinal or one.position}
+        return any(
+            source.id in read
+            or not self._state.partitions_of(of, source.id)  # Pushed records have no positions.
+            for source in self.before.stages
+            if source.source and source.id in upstream
+        )
 
     def _databases(self, stage: Stage) -> set[str]:
         candidates = self._matcher.candidates_in(self._record, stage)

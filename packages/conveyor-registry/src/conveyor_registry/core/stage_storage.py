@@ -85,8 +85,8 @@ def storage_commands(
                 stage=stage.id,
                 partitions=tuple(PartitionSeek(partition=row.partition) for row in rows),
             )
-    changed |= {old: unused(old, revision) for old in renames.values()}
-    changed |= {new: storage_id(ids, old) for new, old in renames.items()}
+    carried = {new: storage_id({**ids, **changed}, old) for new, old in renames.items()}
+    changed |= {old: unused(old, revision) for old in renames.values()} | carried
     if changed:
         yield RouterCommand.SetStageStorage(
             pipeline_id=record.pipeline_id,

@@ -317,9 +317,14 @@ def _judge_changes(
             continue  # Its stages cannot be matched with the stored ones.
         recorded = state.pipelines.get(document.id)
         needs_upgrade = _has_renames(document)
+        incompatible = _incompatible(request, document)
         if recorded is None:
             candidate.answer.effects.extend(effect_messages(duplicates.effects(document)))
-        elif recorded.digest == document.digest or recorded.deleting:
+        elif recorded.deleting or (
+            # A repeated request changes no document, and so resets nothing a second time.
+            recorded.digest == document.digest
+            and not (incompatible and any(_decide_other(one, state)[2] for one in given.values()))
+        ):
             continue
         else:
             is_restore = _is_set_back(request, recorded, document) and not document.enabled
@@ -330,6 +335,7 @@ def _judge_changes(
                 document,
                 restored=request.renames if is_restore else None,
                 dead_letters=dead_letters.get(document.id, 0),
+                incompatible=incompatible,
             )
             candidate.answer.effects.extend(effect_messages(change.effects))
             candidate.problems.extend(change.problems())
@@ -341,11 +347,17 @@ def _judge_changes(
             ):
                 candidate.problems.append(model.Problem.error(("spec",), why))
             candidate.preceding = change.commands()
-            needs_upgrade = bool(change.renames) or (
+            needs_upgrade = bool(change.renames or incompatible) or (
                 needs_upgrade and not _has_renames(change.before)
             )
         if needs_upgrade and (why := outdated_sidecars(state, document.namespace)):
             candidate.problems.append(model.Problem.error(("spec",), why))
+
+
+def _incompatible(request: wire.ApplyRequest, document: model.Pipeline) -> dict[str, str]:
+    """Return a pipeline's entries of `incompatible_state`, by stage."""
+    prefix, entries = f"{document.id}/", request.incompatible_state.items()
+    return {key.removeprefix(prefix): why for key, why in entries if key.startswith(prefix)}
 
 
 def _check_schedules(
@@ -422,8 +434,9 @@ def _decide(candidates: Sequence[_Candidate], state: RouterState) -> list[Single
             if isinstance(document, model.Pipeline)
             else _decide_other(document, state)
         )
+        commands += candidate.preceding
         if command is not None:
-            commands += (*candidate.preceding, command)
+            commands.append(command)
             if refused:
                 answer.outcome = wire.APPLY_OUTCOME_SKIPPED
     return [] if refused else commands

@@ -1,0 +1,149 @@
+"""Checks the query of a SQL stage, alone and against the stages around it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from textwrap import indent
+
+from conveyor_operations.pipelines.queries import StageQuery, query_in
+from conveyor_registry.model import Graph, Pipeline, Problem, StageConnector, nearest
+from conveyor_registry.model.nested_config import path_of
+from conveyor_sdk.errors import DefinitionError
+from conveyor_sdk.queries.description import describe, inputs
+from conveyor_sdk.queries.errors import QueryError
+from conveyor_sdk.queries.plan import Input, Plan
+from conveyor_sdk.queries.planning import syntax
+
+_DATABASES = ("postgres", "mysql", "sqlite", "duckdb")
+_QUERY = ("query",)
+
+
+def query_problems(
+    pipeline: Pipeline, stage: str, connectors: Mapping[str, StageConnector]
+) -> Iterator[Problem]:
+    """Yield the problems of a stage whose config is otherwise valid, with paths in that config.
+
+    Args:
+        pipeline: The pipeline.
+        stage: The ID of the SQL stage.
+        connectors: The connectors of the pipeline's stages, by stage ID.
+    """
+    query, graph = query_in(connectors[stage].config), Graph.of(pipeline)
+    if query is None:
+        return
+    upstream = [edge.from_stage for edge in graph.incoming(stage)]
+    try:
+        check_tables(query, upstream, "an upstream stage or an entry of `tables`")
+        plan = query.plan()
+        streams = {node.stream: node for node in inputs(plan)}
+        for name in upstream:
+            node = streams.get(name.lower()) or streams.get("input")
+            if node is None:
+                text = f"the query does not read upstream stage {name!r}; read it, or drop its edge"
+                yield Problem.error(_QUERY, text)
+            elif node.event_time and name in connectors:
+                yield from _event_time(query, node, name, connectors[name])
+        if "input" in streams and all(name in streams.keys() - {"input"} for name in upstream):
+            text = "`input` would be empty, because the query reads every upstream stage by its ID"
+            yield Problem.error(_QUERY, f"{text}; use one name for each")
+    except DefinitionError as error:
+        yield _error(error)
+        return
+    if plan.upsert_key is not None:
+        for edge in graph.outgoing(stage):
+            yield from _upserts(plan.upsert_key, edge.to_stage, connectors.get(edge.to_stage))
+            if edge.when or edge.slow == "drop":
+                text = f"the edge to {edge.to_stage!r} may skip the latest upsert of a key"
+                yield Problem.warning(_QUERY, f"{text}; remove its `when` or `slow: drop`")
+
+
+def check_tables(query: StageQuery, streams: list[str], expected: str) -> None:
+    """Raise `QueryError` for a table that the planner would mistake for another stream."""
+    known = list(dict.fromkeys(["input", *streams, *query.references]))
+    parts, names = _parts(query), []
+    with suppress(DefinitionError):  # Only the plan has the streams that are arguments of macros.
+        names = [node.stream for node in inputs(query.plan())]
+    tables = [part for part in parts if part.get("type") == "BASE_TABLE"]
+    places = {part["table_name"].lower(): part for part in reversed(tables)}
+    defined = [
+        one["key"] for part in filter(syntax.is_query, parts) for one in part["cte_map"]["map"]
+    ]
+    for name in names or [one for one in places if one not in map(str.lower, defined)]:
+        if name not in map(str.lower, known):
+            meant = f"Did you mean {syntax.quote(one)}?" if (one := nearest(name, known)) else ""
+            text = f"table {name!r} is not {expected}; the query can read {', '.join(known)}"
+            raise _at(query, places.get(name) or _column(query, name), text, meant)
+
+
+def _event_time(
+    query: StageQuery, node: Input, name: str, upstream: StageConnector
+) -> Iterator[Problem]:
+    """Compare the column that a query takes for the event time with that of an upstream stage."""
+    wanted, actual = node.event_time or "", upstream.config.get("eventTime", "")
+    needs = f"the query needs {wanted!r} to be the event time"
+    if upstream.kind == "Source" and upstream.name in ("files", *_DATABASES):
+        remedy = f"Set `eventTime: {wanted}` on stage {name!r}"
+        if not actual:
+            text = f"{needs}, but the watermark of source {name!r} follows the time of reading"
+            yield _error(_at(query, _column(query, wanted), text, f"{remedy}."))
+    elif plan := _plan_of(upstream):
+        remedy, actual = f"Select {wanted} first in stage {name!r}", plan.event_time
+    else:
+        return
+    if actual.lower() in ("", wanted) or "${" in actual:
+        return
+    text = f"{needs}, but the watermark of stage {name!r} follows {actual!r}"
+    if query.event_time:
+        yield Problem.warning(_QUERY, f"{text}; set `lateness` to cover the difference")
+    else:
+        remedy += f", or use {actual}. To make {wanted} an ordinary column, set"
+        yield _error(
+            _at(query, _column(query, wanted), text, f"{remedy} `eventTime: {actual}` here.")
+        )
+
+
+def _upserts(key: tuple[str, ...], name: str, reader: StageConnector | None) -> Iterator[Problem]:
+    emits = "the query aggregates without a window, so each result replaces an earlier one"
+    if reader and reader.kind == "Sink" and reader.name in _DATABASES:
+        its_key = {
+            one.lower() for k, one in reader.config.items() if one and path_of(k)[0] == "key"
+        }
+        if reader.config.get("mode") != "upsert" or its_key != set(map(str.lower, key)):
+            remedy = f"give sink {name!r} `mode: upsert` and `key: [{', '.join(key)}]`"
+            yield Problem.error(_QUERY, f"{emits}; {remedy}, or also group by a time_bucket")
+    elif (plan := _plan_of(reader)) and (
+        describe(plan)[0].kind != "stateless"
+        or any(part.get("where_clause") for part in syntax.walk(syntax.parse(plan.query)))
+    ):
+        text = f"{emits}, which stage {name!r} cannot retract; run its query on the sink's table"
+        yield Problem.error(_QUERY, text)
+    else:
+        rule = "the greatest `conveyor-upsert-version` header of a key is current"
+        yield Problem.warning(_QUERY, f"{emits}; stage {name!r} receives them all, and {rule}")
+
+
+def _plan_of(connector: StageConnector | None) -> Plan | None:
+    if connector and connector.name == "sql" and (query := query_in(connector.config)):
+        with suppress(DefinitionError):  # It is reported for its own stage.
+            return query.plan()
+    return None
+
+
+def _parts(query: StageQuery) -> list[syntax.Ast]:
+    with suppress(syntax.Rejection, RecursionError):  # The planner reports it.
+        return [] if "\0" in query.query else list(syntax.walk(syntax.parse(query.query)))
+    return []
+
+
+def _column(query: StageQuery, name: str) -> syntax.Ast | None:
+    return next((part for part in _parts(query) if syntax.path(part)[-1:] == (name,)), None)
+
+
+def _at(query: StageQuery, part: syntax.Ast | None, message: str, rewrite: str) -> QueryError:
+    position, length = syntax.Rejection(part, message).span(query.query)
+    return QueryError(message, query=query.query, position=position, length=length, rewrite=rewrite)
+
+
+def _error(error: DefinitionError) -> Problem:
+    return Problem.error(_QUERY, indent(str(error), "  ").lstrip())
