@@ -72,10 +72,10 @@ class RunningRunner(Runner[Running]):
         entries = flow.step.entries(self.node.name).of_each(_entry_keys(keys))
         stored = pa.array([entry.value for entry in entries if entry], pa.large_string())
         names = list(map(quoted, new.column_names))
-        decoded = [f"cast_to_type(texts[{at}], {name})" for at, name in enumerate(names, 1)]
+        decoded = [_cast(f"texts[{at}]", field) for at, field in enumerate(new.schema, 1)]
         sql = f"""
             WITH "{_PARTIALS}" AS (
-                SELECT {", ".join(f"{a} AS {b}" for a, b in zip(decoded, names, strict=True))}
+                SELECT {", ".join(decoded)}
                 FROM (SELECT from_json(text, '["VARCHAR"]') AS texts FROM "{_STORED}")
                 LEFT JOIN "{_NEW}" ON false
                 UNION ALL FROM "{_NEW}"
@@ -92,6 +92,11 @@ class RunningRunner(Runner[Running]):
     def _key(self, schema: pa.Schema) -> str:
         parts = [_canonical(quoted(n), schema.field(n).type) for n in self.node.partials.keys]
         return f'{_json_array(parts)} AS "{_KEY}"'
+
+
+def _cast(text: str, field: pa.Field) -> str:
+    name = quoted(field.name)
+    return name if pa.types.is_null(field.type) else f"cast_to_type({text}, {name}) AS {name}"
 
 
 def _json_array(values: Sequence[str]) -> str:
