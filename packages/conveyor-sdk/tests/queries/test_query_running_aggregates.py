@@ -6,12 +6,12 @@ from decimal import Decimal
 from functools import partial
 
 import pytest
-from sdk_harness.query_calls import bad_rows, call, record, table, values
 
 from conveyor_sdk.destinations import SqliteDatabase
 from conveyor_sdk.queries.declaration import sql
 from conveyor_sdk.queries.errors import QueryError
 from conveyor_sdk.queries.planning.planner import plan_query
+from sdk_harness.query_calls import bad_rows, call, record, table, values
 
 COUNTS = "SELECT n, count(*) AS v FROM input GROUP BY n"
 TEXTS = ["", "NULL", "null", " a ", "a\0\\\"',[]{}\n", "é" * 5000, None]

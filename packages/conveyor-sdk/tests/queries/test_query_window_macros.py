@@ -7,7 +7,6 @@ from functools import partial
 import duckdb
 import pyarrow as pa
 import pytest
-from sdk_harness.query_calls import at, bad_rows, call, progress, record, table, values
 
 from conveyor_sdk.destinations import SqliteDatabase
 from conveyor_sdk.queries.declaration import sql
@@ -16,6 +15,7 @@ from conveyor_sdk.queries.macros import MACROS
 from conveyor_sdk.queries.planning.planner import plan_query
 from conveyor_sdk.tables import ipc
 from conveyor_sdk.tables.operators import chunks
+from sdk_harness.query_calls import at, bad_rows, call, progress, record, table, values
 
 SLIDING = "sliding(input, seen, INTERVAL 20 MINUTE, INTERVAL 15 MINUTE)"
 SESSIONS = "sessions(input, seen, INTERVAL 10 MINUTE, n % 3)"

@@ -78,7 +78,9 @@ def _check_stays_true(condition: Ast, select: Ast) -> None:
         for child in condition["children"]:
             _check_stays_true(child, select)
         return
-    aliases = {(item["alias"].lower(),): item for item in select["select_list"]}
+    aliases: dict[tuple[str, ...], Ast] = {
+        (item["alias"].lower(),): item for item in select["select_list"]
+    }
     expanded = syntax.transform(
         condition, lambda one: one if functions.is_aggregate(one) else aliases.get(syntax.path(one))
     )
