@@ -7,6 +7,7 @@ node with state belong to no input of this call, so those that fail are set asid
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -178,9 +179,26 @@ class Flow:
             if runner := self.graph.runners.get(name):
                 table = runner.empty(self, {one: self.empty(one) for one in runner.inputs})
             else:
-                table = pa.Table.from_batches([], self._schemas.of(self.graph.inputs[name]))
+                table = self._input(name) if self.is_known(name) else self._guessed(name)
             self._empty[name] = table
         return self._empty[name]
+
+    def _input(self, name: str) -> pa.Table:
+        return pa.Table.from_batches([], self._schemas.of(self.graph.inputs[name]))
+
+    def _guessed(self, name: str) -> pa.Table:
+        """Guess an input's columns, without those that the other side of a join provides."""
+        stream = self.graph.inputs[name].stream
+        streams = {node.stream: self._input(one) for one, node in self.graph.inputs.items()}
+        while True:
+            try:
+                self.columns(self.graph.plan.query, streams)
+            except QueryError as error:
+                found = re.match(r'Ambiguous reference to column name "(.+?)"', error.message)
+                if found and (column := spelled(found[1], streams[stream].column_names)):
+                    streams[stream] = streams[stream].drop_columns(column)
+                    continue
+            return streams[stream]
 
     def columns(self, sql: str, tables: Tables) -> pa.Table:
         """Return the columns of a statement's result, without rows."""
