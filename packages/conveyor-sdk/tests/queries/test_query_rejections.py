@@ -35,6 +35,7 @@ REJECTED = [
     ("SELECT (SELECT §sum(i.cents) FROM shops) FROM input i", "out of the subquery"),
     ("SELECT (SELECT §sum(cents) FROM shops) FROM input", "out of the subquery"),
     ("SELECT max(COLUMNS(§*)) FROM input, shops GROUP BY seen::DATE", "WITH clause"),
+    ("SELECT pair[1] FROM (SELECT §(id, shop) AS pair FROM input)", "tuple"),
     ("FROM shops s, (FROM input WHERE shop = §s.shop)", "lateral"),
     ("FROM shops §LEFT JOIN input USING (shop)", "whole stream"),
     ("FROM input §FULL JOIN shops USING (shop)", "whole stream"),

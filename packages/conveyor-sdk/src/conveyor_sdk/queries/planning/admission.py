@@ -99,8 +99,12 @@ def check_uncorrelated(query: Ast, neighbours: set[str]) -> None:
             raise Rejection(part, reason, rewrites.LOOKUP)
 
 
-def check_portable(tree: Ast | list[Ast]) -> None:
-    """Reject collations and enumerations in columns that pass between nodes, which lose them."""
+def check_portable(tree: list[Ast]) -> None:
+    """Reject the types of columns that would change as they pass between nodes."""
+    for item in tree:
+        if syntax.function_name(item) == "row":
+            reason = "a tuple cannot pass between the steps of a query; name its fields"
+            raise Rejection(item, reason, "SELECT {id: id, shop: shop} AS pair FROM input")
     boolean = ("COMPARISON", "BETWEEN")
     for part in syntax.walk(tree, lambda each: each.get("class") not in boolean):
         if part.get("class") == "COLLATE" or part.get("type_name", "").lower() == "enum":

@@ -11,11 +11,13 @@ from collections.abc import Callable, Mapping
 from conveyor_sdk.queries.plan import Rowwise
 from conveyor_sdk.queries.planning import admission, rewrites, scopes, splitting, syntax, windows
 from conveyor_sdk.queries.planning.graph import UNKNOWN, Clock, Graph, Relation
+from conveyor_sdk.queries.planning.joins import plan_join
 from conveyor_sdk.queries.planning.scopes import Block
 from conveyor_sdk.queries.planning.syntax import Ast, Rejection
 from conveyor_sdk.queries.planning.unions import plan_union
 from conveyor_sdk.queries.planning.upserts import plan_over_upserts, require_final
 from conveyor_sdk.queries.planning.usage import Usage
+from conveyor_sdk.queries.planning.window_macros import plan_macro
 
 Tables = Mapping[str, Callable[[], Ast]]
 """The reference tables and common table expressions in scope, each planned on first use."""
@@ -110,8 +112,6 @@ class Relations:
     def _rows(self, select: Ast) -> Relation:
         block = Block(self.graph, select)
         if len(block.streams) > 1:
-            from conveyor_sdk.queries.planning.joins import plan_join
-
             return plan_join(self.graph, block)
         return scopes.rowwise(self.graph, select)
 
@@ -179,8 +179,6 @@ class Relations:
             reason = f"{name} takes the name of a stream or of a WITH query, and has no ordinality"
             raise Rejection(first, reason, rewrites.SLIDING)
         require_final(source, table)
-        from conveyor_sdk.queries.planning.window_macros import plan_macro
-
         result = plan_macro(self.graph, self._static(call, tables), source)
         parts = syntax.walk(syntax.arguments(call)[1:])
         self.usage.read(source, (column for part in parts for column in syntax.path(part)))

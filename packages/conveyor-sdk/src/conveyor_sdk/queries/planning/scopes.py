@@ -113,7 +113,7 @@ class Block:
         }
         columns |= {syntax.path(e)[1] for e in references(self.select) if self.qualifier(e)}
         columns |= {name for source in self.sources for name in source.merged}
-        found = {}
+        found: dict[str, Ast] = {}
         for item in self.select["select_list"]:
             columns |= {syntax.path(each)[0] for each in references(item)} - found.keys()
             if item["alias"] and item["alias"].lower() not in columns and not has_star(item):

@@ -23,11 +23,12 @@ def split(block: Block, plan_rows: Callable[[Ast], Relation]) -> Block:
     select = _explicit(block, assumed)
     source, where = select["from_table"], select["where_clause"]
     rest = {**select, "from_table": None, "where_clause": None}
+    extra: list[Ast] = []
     if len(block.sources) == 1:
         rest = scopes.map_columns(
             rest, lambda each: _unqualified(each) if block.qualifier(each) else None
         )
-        alias, extra = block.sources[0].alias, []
+        alias = block.sources[0].alias
     else:
         alias, (rest, extra) = "$joined", _flatten(block, rest)
     if len(block.sources) > 1 or where or is_fusible(graph.nodes[source["table_name"]]):
