@@ -83,6 +83,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "raft": ("raft", "Administer the routers' Raft cluster and data directories."),
     "inject": ("inject", "Add a sidecar to the pods in Kubernetes manifests, or remove it."),
     "validate": ("apply", "Check manifests without contacting a cluster."),
+    "sql": ("sql", "Try a query on sample files, and show how it would run on a stream."),
     "check-service": (
         "check_service",
         "Test a running service against the wire contract, and explain each violation.",

@@ -325,3 +325,23 @@ async def test_sources_and_sinks_are_added_freely_but_merging_sources_rereads(fl
     assert "reread" not in [one.kind for one in merged.effects]
     replaced = await flights.apply("all=feed mid count store=out")
     assert effects(replaced) == [("both", "reread", True)]
+
+
+@pytest.mark.parametrize("stage", ["count", "total=count<count"])
+async def test_incompatible_state_is_reset_once_with_the_confirmed_apply(flights, stage):
+    await flights.start()
+    changed, options = f"in {stage} out", {"incompatible_state": {f"{FLIGHTS}/count": "new keys"}}
+    assert "'count' is lost: new keys" in rejection(await flights.apply(changed, **options))
+    assert await flights.storage() == {}
+    accepted(await flights.apply(changed, allow_reset=["*"], **options))
+    storage = await flights.storage()
+    assert storage[stage.partition("=")[0]].startswith("count+")
+    await flights.apply(changed, allow_reset=["*"], **options)
+    assert (await flights.storage(), await flights.positions()) == (storage, {"in": 10})
+
+
+async def test_a_stage_without_acknowledged_input_has_no_state_to_lose(flights):
+    await flights.register()
+    await flights.apply("in mid count out")
+    accepted(await flights.apply("in count out", incompatible_state={f"{FLIGHTS}/count": "why"}))
+    assert await flights.storage() == {}

@@ -89,7 +89,7 @@ class Trial:
 
     def _converted(self, items: str, limit: int | None) -> list[dict[str, str]]:
         tables = {_RESULT: self._rows.slice(0, limit)}
-        return list(self._sandbox.run(f'SELECT {items} FROM "{_RESULT}"', tables).to_pylist())
+        return list(self._sandbox.run(f'FROM "{_RESULT}" SELECT {items}', tables).to_pylist())
 
 
 def _number(text: str) -> float | str:

@@ -63,9 +63,9 @@ def can_plan() -> bool:
 def query_in(config: Mapping[str, str]) -> StageQuery | None:
     """Read the flattened config of a SQL stage. Return None if the plan depends on a secret."""
     parts = {key: split(text) for key, text in config.items()}
-    for key in parts:
+    for key, its_parts in parts.items():
         is_planned = key.lstrip("/").partition("/")[0] in ("query", "eventTime", "timeZone")
-        if is_planned and any(isinstance(part, Reference) for part in parts[key]):
+        if is_planned and any(isinstance(part, Reference) for part in its_parts):
             return None
     flat = {key: "".join(map(str, its_parts)) for key, its_parts in parts.items()}
     nested = unflatten(flat)

@@ -15,7 +15,17 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from conveyor_sdk.queries.errors import QueryError
-from conveyor_sdk.queries.plan import Input, Node, Plan, Rowwise, Running, Sessions, Time, Windowed
+from conveyor_sdk.queries.plan import (
+    Input,
+    Joined,
+    Node,
+    Plan,
+    Rowwise,
+    Running,
+    Sessions,
+    Time,
+    Windowed,
+)
 from conveyor_sdk.queries.planning import syntax
 from conveyor_sdk.queries.planning.planner import plan_query
 
@@ -95,8 +105,14 @@ def _described(node: Node, plan: Plan) -> StepDescription:
         key = ", ".join(plan.upsert_key or ())
         state = f"one entry for each ({key}), which never expires" if key else "one entry"
         return StepDescription("running", state, "an upsert whenever a result changes")
-    state = "the rows of both sides of a join, until the watermark passes its time bound"
-    return StepDescription("join", state, "matches on arrival, unmatched outer rows at the bound")
+    assert isinstance(node, Joined)
+    left, right = (timedelta(microseconds=max(0, side.reach[1])) for side in node.sides)
+    state = f"a join's left rows until the watermark is {left} past them, its right rows {right}"
+    when = ["matches as they arrive"] if node.sql else []
+    if any(side.final for side in node.sides):
+        rows = "unmatched rows" if node.sql else "rows"
+        when.append(f"{rows} when the watermark passes their time bound")
+    return StepDescription("join", state, ", and ".join(when))
 
 
 def _written(time: Time) -> str:

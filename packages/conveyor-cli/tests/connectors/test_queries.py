@@ -1,0 +1,151 @@
+"""`validate`, `plan`, `apply` and `sql` on SQL stages."""
+
+import json
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from conveyor_cli.main import cli
+
+HOURLY = "SELECT date_trunc('hour', seen) AS hour, sum(cents) AS cents FROM input GROUP BY ALL"
+RUNNING = "SELECT shop, sum(cents) FROM input GROUP BY ALL"
+FILES = {"id": "sales", "source": "connector/files", "config": {"path": "a", "eventTime": "seen"}}
+TABLE = {"id": "table", "sink": "connector/sqlite", "config": {"path": "b", "table": "t"}}
+
+
+@pytest.fixture(autouse=True)
+def samples(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("sales.csv").write_text(
+        "shop;cents;Seen\n007;250;2025-03-01T10:00:00Z\n007;50;2025-03-01T11:30:00+01:00\n"
+    )
+    Path("shops.csv").write_text("shop,city\n007,Oslo\n")
+
+
+def conveyor(*words, code=0, stdin=None):
+    done = CliRunner().invoke(cli, words, input=stdin, catch_exceptions=False)
+    assert done.exit_code == code, done.output
+    return done
+
+
+def stage(query, name="query", **config):
+    return {"id": name, "transform": "connector/sql", "config": {"query": query, **config}}
+
+
+def document(kind, name, **spec):
+    return json.dumps(
+        {"apiVersion": "conveyor/v1", "kind": kind, "metadata": {"name": name}, "spec": spec}
+    )
+
+
+def manifest(*stages, services=()):
+    Path("p.yaml").write_text(
+        "\n---\n".join([document("Pipeline", "flights", stages=stages), *services])
+    )
+    return "-f", "p.yaml"
+
+
+@pytest.mark.parametrize(
+    ("stages", "words"),
+    [
+        ([stage("SELECT *\nFROM input ORDER BY cents")], ["line 2, column", "^", "For example"]),
+        ([stage("SELECT FROM WHERE")], ["line 1, column"]),
+        ([stage("FROM sale")], ["column 6", 'Did you mean "sales"?']),
+        ([stage("WITH a AS (FROM input) FROM a JOIN shops USING (shop)")], ["'shops' is not"]),
+        ([stage("FROM sales UNION ALL BY NAME FROM input")], ["`input` would be empty"]),
+        ([stage(HOURLY.replace("seen", "born"))], ["column 27", "follows 'seen'"]),
+        ([stage(HOURLY, eventTime={"other": "seen"})], ["declared for other"]),
+        ([stage(HOURLY, "first"), stage(HOURLY)], ["follows 'hour'"]),
+        ([stage(RUNNING)], ["`mode: upsert` and `key: [shop]`"]),
+        ([stage(RUNNING, "first"), stage("FROM input WHERE x")], ["cannot retract"]),
+    ],
+)
+def test_validate_rejects(stages, words):
+    said = conveyor("validate", *manifest(FILES, *stages, TABLE), code=1).stderr
+    assert all(word in said for word in ["p.yaml:1", "config.query", *words]), said
+
+
+def test_a_window_needs_the_sources_event_time():
+    files = manifest(FILES | {"config": {"path": "a"}}, stage(HOURLY), TABLE)
+    assert "Set `eventTime: seen` on stage 'sales'" in conveyor("validate", *files, code=1).stderr
+
+
+@pytest.mark.parametrize(
+    "query", [HOURLY.upper(), "SELECT j ->> '$.a' FROM Sales", "FROM input WHERE ${env:FILTER}"]
+)
+def test_validate_accepts(query):
+    assert not conveyor("validate", *manifest(FILES, stage(query), TABLE)).stderr
+
+
+def test_validate_warns_without_duckdb(monkeypatch):
+    monkeypatch.setattr("conveyor_operations.pipelines.queries.find_spec", lambda _: None)
+    assert "not checked" in conveyor("validate", *manifest(FILES, stage("?"), TABLE)).stderr
+
+
+@pytest.mark.usefixtures("deployed")
+@pytest.mark.parametrize("in_document", [False, True])
+def test_a_query_whose_state_no_longer_fits_needs_confirmation(run, data, in_document):
+    def files(query):
+        own, services = stage(query), []
+        if in_document:
+            services = [document("Transform", "sums", connector="sql", config=own["config"])]
+            own = {"id": "query", "transform": "sums"}
+        source, sink = {"id": "flights", "source": "flights"}, {"id": "out", "sink": "warehouse"}
+        return manifest(source, own, sink, services=services)
+
+    run("seek", "flights", "--partition", "2", "--to", "0x00ff")
+    run("apply", *files(HOURLY), "--allow-reset")
+    assert "emits: when the watermark passes" in run("plan", *files(HOURLY)).stdout
+    assert not data("plan", *files(HOURLY.lower()), code=6)["documents"][0]["effects"]
+
+    changed = files(HOURLY.replace("'hour'", "'day'"))
+    planned = data("plan", *changed, code=1)["documents"][0]
+    assert [(one["stage"], one["kind"]) for one in planned["effects"]] == [("query", "state-lost")]
+    assert planned["queries"][0]["steps"][0]["kind"] == "window"
+    assert "--allow-reset" in run("apply", *changed, code=1).stderr
+    assert "is lost" in run("apply", *changed, "--allow-reset").stdout
+    assert "is lost" not in run("apply", *changed, "--allow-reset").stdout
+    run("delete", "transform", "sums", "--ignore-not-found")
+
+
+def test_sql_sees_the_types_of_the_files_source():
+    assert "--type" in conveyor("sql", HOURLY, "sales.csv", code=1).stderr
+    done = conveyor("sql", "-", "sales.csv", "--type", "cents=integer", stdin=HOURLY)
+    assert done.stdout.splitlines()[-1].split() == ["2025-03-01", "10:00:00+00", "300"]
+    assert "event time: input.seen" in done.stderr
+
+
+def test_sql_joins_named_inputs_and_prints_json():
+    query = (
+        "SELECT shop, city, cents % 200 AS c, 'nan'::DOUBLE AS n FROM sales JOIN shops USING (shop)"
+    )
+    options = ["--table", "shops=shops.csv", "--config", "sales={types: {cents: 'decimal(9,2)'}}"]
+    done = conveyor("-o", "json", "sql", query, "sales=sales.csv", *options, "--limit", "1")
+    result = json.loads(done.stdout)
+    assert result["rows"] == [{"shop": "007", "city": "Oslo", "c": 50, "n": "NaN"}]
+    assert result["columns"][2]["type"].startswith("DECIMAL(")
+    assert (result["row_count"], result["stream"]["steps"][0]["kind"]) == (2, "stateless")
+
+
+def test_sql_shows_the_rows_of_a_query_that_cannot_stream():
+    done = conveyor("sql", "FROM input ORDER BY cents", "sales.csv", code=1)
+    assert "007" in done.stdout
+    assert "cannot run on a stream: line 1" in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "message"),
+    [
+        (["SELECT cnets FROM input", "sales.csv"], 1, "line 1, column 8"),
+        (["FROM sales", "sales.csv"], 1, "NAME=FILE"),
+        (["FROM input", "sales.csv", "--type", "Seen=integer"], 1, "sales.csv, line 2"),
+        (["FROM input", "sales.csv", "--type", "cents=money"], 2, "not one of"),
+        (["FROM input", "sales.csv", "--config", "{"], 2, "expected parsing settings"),
+        (["FROM input", "sales.csv", "--time-zone", "Mars"], 1, "time zone"),
+        (["FROM input", "absent.csv"], 2, "no local file"),
+        (["FROM input"], 2, "give a query and a file"),
+    ],
+)
+def test_sql_explains_a_mistake(words, code, message):
+    assert message in conveyor("sql", *words, code=code).stderr
