@@ -3,6 +3,7 @@
 import gzip
 import sqlite3
 from contextlib import closing, contextmanager
+from dataclasses import replace
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from pathlib import Path
@@ -14,6 +15,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pymysql
 import pytest
+from harness.servers.minio import CREDENTIALS
 from harness.servers.postgresql import make_database
 
 from conveyor_connectors.policy import Forbidden
@@ -70,6 +72,23 @@ def test_a_link_does_not_lead_out_of_the_policy(read, tmp_path_factory, more):
     Path("shops.csv").symlink_to(outside)
     with pytest.raises(Forbidden):
         read(path="shops.csv", **more)
+
+
+@pytest.mark.long
+def test_objects_are_read_from_s3(stage, minio):
+    minio.make_bucket(bucket := f"references-{uuid4().hex}")
+    with closing(minio.client()) as client:
+        client.put_object(Bucket=bucket, Key="shops/a.csv", Body=b"shop\na\n")
+    s3 = {
+        "endpoint": minio.endpoint,
+        "accessKeyId": CREDENTIALS["AWS_ACCESS_KEY_ID"],
+        "secretAccessKey": CREDENTIALS["AWS_SECRET_ACCESS_KEY"],
+    }
+    table = ReferenceTable(path=f"s3://{bucket}/shops", s3=s3)
+    with pytest.raises(Forbidden):
+        table.read(stage, 1000)
+    policy = stage.policy.model_copy(update={"read": (table.path,)})
+    assert table.read(replace(stage, policy=policy), 1000).to_pydict() == {"shop": ["a"]}
 
 
 @contextmanager

@@ -25,11 +25,12 @@ from conveyor_sdk import Busy
 
 if TYPE_CHECKING:
     from conveyor_connectors.references.settings import ReferenceTable
+    from conveyor_connectors.sources.files import FilesSource
 
 FILES_MAX = 10_000
 
 
-def read_files(config: ReferenceTable, policy: Policy, bytes_max: int) -> pa.Table:
+def read_files(config: ReferenceTable | FilesSource, policy: Policy, bytes_max: int) -> pa.Table:
     """Return the rows of all matching files, with columns matched by name, or raise `Busy`."""
     assert config.path is not None
     location = location_of(config.path, (), config.s3, policy, Scratch(None))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from pathlib import Path
 
-from conveyor_registry.model.nested_config import path_of
+from conveyor_registry.model.nested_config import flatten, path_of
 from conveyor_sdk.errors import SdkError
 from conveyor_sdk.tables.frames import to_arrow
 
@@ -42,5 +42,5 @@ def with_fixtures(
                 raise SdkError(f"the fixture {name} has no columns; pass an empty Arrow table")
             rows = pa.table({column: [row.get(column) for row in rows] for column in columns})
         pq.write_table(to_arrow(rows), path)
-        config["tables" + name.removeprefix(stage)] = str(path)
+        config |= flatten({"tables": {name.removeprefix(f"{stage}."): str(path)}})
     return config
