@@ -109,7 +109,7 @@ class Streams:
             f"the rows come from stage {upstream}, but the query reads only {', '.join(by_stream)}"
             if upstream
             else "the query reads several stages, and the rows do not name theirs; upgrade the "
-            "sidecar, or redrive them without --to-stage"
+            "sidecar, or redrive them without --to"
         )
 
     def time_column(self, node: Input, batch: Batch) -> str:
