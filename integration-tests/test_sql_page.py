@@ -121,12 +121,12 @@ def test_the_command():
 
 def test_the_python_declaration():
     (code,), names, rows = blocks("python"), {}, []
-    exec(code, names)  # noqa: S102
+    exec(code, names)
 
     @source(bounded=True)
     async def sales(resume):
         for row in lines_of("sales"):
-            yield row
+            yield row, row["id"] + 1
 
     @sink
     def keep(row: dict):
