@@ -123,6 +123,16 @@ def test_an_outer_join_does_not_wait_for_a_side_without_rows(on, b):
     assert bag(result.written) == bag({"x": x, "z": None} for x in (1, 2, 3))
 
 
+@pytest.mark.parametrize("on", [ON, SAME])
+def test_a_star_invents_no_columns_for_a_side_without_rows(on):
+    query, a = f"SELECT * FROM a LEFT JOIN b {on}", [at(0, k=1, x=1)]
+    result = run(sql("join", query), {"a": a, "b": [at(1, k=1, y=2)]})
+    assert [(row["x"], row["y"]) for row in result.written] == [(1, 2)]
+    result = run(sql("join", query), {"a": a, "b": []})
+    assert not result.written
+    assert "`types`" in result.dead_letters[0].reason
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("kind", ["INNER", "FULL", "ANTI"])
 def test_stored_rows_expire(kind, monkeypatch):

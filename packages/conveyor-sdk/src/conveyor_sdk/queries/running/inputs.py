@@ -90,6 +90,7 @@ class Streams:
         schemas: The declared columns, by stream. Other columns are inferred.
         is_shared: Whether one schema describes several streams, each of which has a part of it.
         aliases: Names in the query that are not columns of an input.
+        has_join: Whether the query joins streams.
     """
 
     nodes: Sequence[Input]
@@ -97,6 +98,7 @@ class Streams:
     schemas: Mapping[str, pa.Schema]
     is_shared: bool
     aliases: frozenset[str]
+    has_join: bool
 
     def node(self, upstream: str) -> Input:
         """Return the input that receives the rows of an upstream stage."""
@@ -180,7 +182,8 @@ class InputSchemas:
         column = self.streams.times.get(node.stream) or node.event_time or ""
         declared = self.streams.schemas.get(node.stream) or pa.schema([])
         types = {field.name: field.type for field in declared if is_used(node, field.name)}
-        if node.columns is None and not types:  # As in a union of `SELECT *`.
+        # In a union of `SELECT *`, another input's columns add none to the result.
+        if node.columns is None and not types and not self.streams.has_join:
             for other in self.streams.nodes:
                 if schema := self.received(other.name):
                     return schema

@@ -47,7 +47,7 @@ def query_service(
     has_join = any(one.keeps_state and len(one.inputs) > 1 for one in graph.runners.values())
     is_shared = has_join and len(names) > 1 and not isinstance(schema, Mapping)
     aliases = frozenset(name for node in graph.plan.nodes for name in node.absent)
-    streams = Streams(list(graph.inputs.values()), times, schemas, is_shared, aliases)
+    streams = Streams(list(graph.inputs.values()), times, schemas, is_shared, aliases, has_join)
     service: Transform
     if graph.keeps_state or references.names:
         service = StatefulQuery(
