@@ -21,7 +21,7 @@ NEAR_MISSES = [
     "SELECT $w AS $t, count(*) FROM $a GROUP BY $t",
     "SELECT $w AS w, k, $n FROM $a GROUP BY <<ROLLUP|CUBE|GROUPING SETS>> (w, k)",
     "SELECT $w AS w, k, grouping(k), $n FROM $a GROUP BY GROUPING SETS ((w), (w, k), (w))",
-    "SELECT $w, max(COLUMNS('^[nd]$$')) FROM $a GROUP BY ALL",
+    "SELECT $w, max(COLUMNS('^[dn]$$')) FROM $a GROUP BY ALL",
     "SELECT $w AS w, sum(n) AS s, s + 1, unnest([min(d), max(d)]) FROM $a GROUP BY w HAVING s > 2",
     "SELECT $w, $n FROM (SELECT * REPLACE ($t - to_hours(n::INT) AS $t) FROM $a) GROUP BY ALL",
     "SELECT $w, $n FROM (SELECT <<min|max>>($t) AS $t, count(*) AS n, $d AS d FROM $a "

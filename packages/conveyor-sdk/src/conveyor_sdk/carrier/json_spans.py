@@ -22,8 +22,8 @@ def find_values(data: bytes, columns: bytes, skips_others: bool, spans: Any) -> 
 
     Args:
         data: Lines that each end with a line feed.
-        columns: For each column its kind (`s`tring, `n`umber or `b`oolean), the length of its name
-            as one byte, and its name.
+        columns: For each column its kind (the initial of string, number or boolean), the length
+            of its name as one byte, and its name.
         skips_others: Whether lines may have other keys.
         spans: Zeros of 64 bits, by column, line, and start or end. A string's span excludes its
             quotes. Null and missing values keep the end 0.
