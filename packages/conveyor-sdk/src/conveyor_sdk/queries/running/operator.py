@@ -122,7 +122,7 @@ class QueryOperator(Operator):
             raise Reject(str(error)) from None
         yield from step.outbox.take(step.room)
         if step.until == AFTER_ALL and step.outbox.first < AFTER_ALL:
-            raise Reject("the input has ended, and the results exceed one response; run it again")
+            raise Reject("the results exceed one response after the end of input; rerun the job")
 
     def _flow(self, step: Step) -> Flow:
         flow = Flow(self._graph, InputSchemas(self._streams, cache(step.schema)))

@@ -109,7 +109,7 @@ class SessionsRunner(Runner[Sessions]):
 def _unions(ids: Integers, starts: Integers, ends: Integers) -> tuple[Integers, Integers]:
     """Merge the overlapping intervals of each ID, and return the bounds of each one's union.
 
-    With starts and ends sorted separately, a union begins where all earlier intervals have ended.
+    With starts and ends sorted separately, a union begins after the ends of all earlier intervals.
     """
     order = np.lexsort((starts, ids))
     ids, starts, ends = ids[order], starts[order], ends[np.lexsort((ends, ids))]
