@@ -49,6 +49,11 @@ class Keyed:
     event_time: str = ""
 
 
+@dataclass(frozen=True, slots=True)
+class Compressible(Keyed):
+    """Internal. A table that is compressed if it is large, so that it still fits in a response."""
+
+
 def form_for(hint: object) -> Form | None:
     """Return the form that a type hint asks for, or None if it is not a table class."""
     return _form_of_class(hint) if isinstance(hint, type) else None

@@ -7,10 +7,11 @@ import pyarrow as pa
 from conveyor_sdk.errors import CodecError
 
 
-def encode(table: pa.Table) -> bytes:
-    """Serialize a table, without compression, which costs more CPU time than it saves."""
+def encode(table: pa.Table, compression: str | None = None) -> bytes:
+    """Serialize a table. Compression costs more CPU time than it saves."""
     stream = pa.BufferOutputStream()
-    with pa.ipc.new_stream(stream, table.schema) as writer:
+    options = pa.ipc.IpcWriteOptions(compression=compression) if compression else None
+    with pa.ipc.new_stream(stream, table.schema, options=options) as writer:
         writer.write_table(table)
     payload: bytes = stream.getvalue().to_pybytes()
     return payload
