@@ -33,3 +33,8 @@ def decode(payload: bytes) -> pa.Table:
             f"the payload is not a valid Arrow IPC stream ({error}); check the upstream service"
         ) from error
     return table
+
+
+def compressed(payload: bytes) -> bytes:
+    """Compress a result of `encode`."""
+    return encode(pa.ipc.open_stream(payload).read_all(), "zstd")
