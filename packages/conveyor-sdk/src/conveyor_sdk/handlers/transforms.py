@@ -240,6 +240,16 @@ class Transform(CalledService):
         """
         raise self.refused("at_tick needs a transform with state or a database")
 
+    def at_flush(self, function: F) -> F:
+        """Register a function that emits closed windows when records stop arriving.
+
+        The function takes `state` or `db`. Only a stateful transform can have one.
+
+        Raises:
+            DefinitionError: The transform has neither state nor a database.
+        """
+        raise self.refused("at_flush needs a transform with state or a database")
+
     async def answer(
         self,
         request: TransformRequest,
