@@ -40,7 +40,7 @@ from conveyor_sdk.handlers.calls.record_requests import TransformRequest
 from conveyor_sdk.handlers.definition import Options, Shape
 from conveyor_sdk.handlers.tabular.options import TableOptions
 from conveyor_sdk.record import PAYLOAD_BYTES_MAX, Record, other_fields
-from conveyor_sdk.tables.frames import Form, Keyed, form_for, to_arrow
+from conveyor_sdk.tables.frames import Compressible, Form, Keyed, form_for, to_arrow
 from conveyor_sdk.values.codec import encode, with_payload
 from conveyor_sdk.wire import closed_pb2, info_pb2
 
@@ -116,13 +116,19 @@ class Outputs:
         """Add a table in the form that the call asks for."""
         keyed = value if isinstance(value, Keyed) else Keyed(value)
         table, run = to_arrow(keyed.table), self.run
-        from conveyor_sdk.tables import row_metadata, wire_records  # noqa: PLC0415 - imports Arrow
+        from conveyor_sdk.tables import ipc, row_metadata, wire_records  # noqa: PLC0415 - Arrow
 
         columns = row_metadata.Columns(keyed.key, keyed.event_time)
         output, before = self._request.call.table_output, (run.count, run.size)
         records = wire_records.wire_records(table, columns, output, inherited)
         if fault := next((one.fault for one in records if one.fault), ""):
             raise CodecError(f"cannot emit a row: {fault}")
+        is_compressible = isinstance(keyed, Compressible) and records and records[0].rows
+        if is_compressible and sum(one.size for one in records) > ANSWER_BYTES_MAX // 2:
+            records = [
+                one._replace(payload=min(one.payload, ipc.compressed(one.payload), key=len))
+                for one in records
+            ]
         for payload, others, rows, _ in records:
             if rows:
                 self._rows[run.count] = rows
@@ -193,7 +199,7 @@ class Outputs:
 @lru_cache(maxsize=256)
 def _is_sent_as_table(kind: Any) -> bool:
     """A plain pandas frame is not, because it has a JSON form. `TableOptions` wraps it instead."""
-    return kind is Keyed or form_for(kind) not in (None, Form.PANDAS)
+    return kind in (Keyed, Compressible) or form_for(kind) not in (None, Form.PANDAS)
 
 
 @lru_cache(maxsize=64)
