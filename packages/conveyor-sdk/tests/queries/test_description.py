@@ -19,6 +19,7 @@ SESSIONS = (
 SLIDING = SESSIONS.replace("sessions", "sliding").replace(", u)", ", INTERVAL '1m')")
 JOIN = "SELECT a.x FROM a LEFT JOIN b ON a.k = b.k AND b.t BETWEEN a.t AND a.t + INTERVAL '1 hour'"
 NESTED = f"SELECT shop, max(total) FROM ({SUMS}) GROUP BY ALL"
+CONVERTED = "SELECT sum(n) FROM (SELECT n * (SELECT 2 WHERE unit = 'EUR') AS n FROM input)"
 SWAPPED = "SELECT k, sum(a) FROM (SELECT k, x AS a, y AS b FROM input) GROUP BY ALL"
 
 
@@ -66,11 +67,23 @@ def test_an_edit_that_keeps_the_state(query, old, new):
         (SLIDING, "sum(n)", "sum(m)", "aggregates"),
         (JOIN, "1 hour", "2 hours", "2:00:00"),
         (NESTED, "sum(cents)", "sum(cents) / 100", "steps before"),
+        (CONVERTED, "EUR", "USD", "steps before"),
         (SWAPPED, "x AS a, y AS b", "x AS b, y AS a", "steps before"),
     ],
 )
 def test_an_edit_that_needs_a_reset(query, old, new, reason):
     assert reason in misfit(signed(query), signed(query.replace(old, new)))
+
+
+def test_an_assumed_event_time_is_not_taken_for_a_declared_one():
+    query = (
+        "SELECT seen, count(*) FROM (FROM input QUALIFY rank() OVER (PARTITION BY seen::DATE) = 1) "
+        "GROUP BY seen"
+    )
+    assumed = signature(plan_query(query))
+    assert misfit(assumed, signature(plan_query(f"{query} -- edited"))) == ""
+    assert "would be" in misfit(assumed, signed(query))
+    assert misfit(signature(plan_query(SUMS)), signed(SUMS)) == ""
 
 
 def test_another_time_zone_needs_a_reset():

@@ -5,7 +5,9 @@ from collections import Counter
 import duckdb
 import pytest
 
+from conveyor_sdk.queries.macros import MACROS, PARTIAL_MACROS
 from conveyor_sdk.queries.plan import Input, Rowwise, Running, Windowed
+from conveyor_sdk.queries.planning.declared import stage_plan
 from conveyor_sdk.queries.planning.planner import plan_query
 from conveyor_sdk.queries.planning.syntax import column, expression, render
 
@@ -47,8 +49,24 @@ STATELESS = [
     "SELECT id FROM (SELECT id, shop::INT AS never_read FROM input)",
     "UNPIVOT (SELECT shop, id, cents FROM input) ON id, cents",
     'FROM (SELECT shop AS "$id" FROM input) JOIN (SELECT shop AS "$id" FROM shops) USING ("$id")',
+    "SELECT id, ARRAY(SELECT shop FROM shops ORDER BY 1), try(DATE 'never') FROM input",
 ]
 WINDOWED = [
+    "SELECT strftime(seen, '%d.%m.%Y %H:00'), count(DISTINCT shop) FROM input GROUP BY ALL",
+    "SELECT year(seen), month(seen), extract(day FROM seen), count(*) FROM input GROUP BY ALL",
+    "SELECT strftime(seen::DATE, '%Y%m%d'), count(*) FROM input GROUP BY ALL",
+    f"SELECT DISTINCT {HOUR}::TEXT, shop FROM input",
+    "SELECT extract(epoch FROM seen)::INT // 3600, count(*) FROM input GROUP BY ALL",
+    f"SELECT {HOUR}, id % 2 AS odd, max([id + odd + i.id FOR id IN tags]) FROM input i "
+    "GROUP BY 1, 2",
+    "SELECT upper(s.region) AS region, count(*) FROM input JOIN shops s USING (shop) "
+    f"GROUP BY s.region, {HOUR} HAVING region = 'north'",
+    f"SELECT s.region, {HOUR} AS h, count(*) FROM input JOIN shops s USING (shop) "
+    "GROUP BY 1, 2, cents QUALIFY rank() OVER (PARTITION BY h, region ORDER BY cents) = 1",
+    "SELECT max(id), max(t.id) FROM input JOIN (SELECT range::DOUBLE AS id FROM range(20)) t "
+    f"USING (id) GROUP BY {HOUR}",
+    f"SELECT lower(shop) AS s FROM input GROUP BY {HOUR}, ROLLUP (s) HAVING grouping(s) = 0",
+    f"SELECT 'x' AS s, 'x' AS t, count(*) FROM input GROUP BY {HOUR}, ROLLUP (s)",
     f"SELECT shop, {HOUR} AS slot, sum(cents) AS cents FROM input GROUP BY ALL",
     f"SELECT {HOUR} AS slot, median(cents) AS m FROM input WHERE id > 2 GROUP BY slot HAVING m > 4",
     f"SELECT 7 AS seven, 'x', {HOUR}, wavg(cents, id) FROM input GROUP BY seven, 2, 3",
@@ -105,7 +123,7 @@ WINDOWED = [
 @pytest.fixture(scope="module")
 def database():
     with duckdb.connect(config={"threads": 1}) as connection:
-        yield connection.execute(TABLES)
+        yield connection.execute(MACROS + PARTIAL_MACROS + TABLES)
 
 
 def run_node(database, node):
@@ -178,7 +196,9 @@ def test_a_column_that_hides_an_alias_is_detected(database, query):
     "query",
     [
         "SELECT born::DATE, count(*) FROM input GROUP BY 1",
-        "SELECT hour(seen), count(*) FROM input GROUP BY 1",
+        "SELECT hour(seen), count(*) FROM input GROUP BY 1 HAVING 3 < count(*)",
+        "SELECT year(seen), month(born), day(seen), count(*) FROM input GROUP BY ALL",
+        "SELECT strftime(seen, '%%Y-%m-%d'), count(*) FROM input GROUP BY 1",
         "SELECT time_bucket(width, seen), count(*) FROM input GROUP BY 1",
         "SELECT info.seen::DATE, count(*) FROM input GROUP BY 1",
         "SELECT s.seen::DATE, count(*) FROM input, shops s GROUP BY 1",
@@ -199,6 +219,31 @@ def test_whole_rows_are_deduplicated_within_their_declared_event_time():
     plan = plan_query("SELECT DISTINCT * FROM input", event_times={"input": "seen"})
     assert [time.column for time in plan.nodes[-1].windows] == ["seen"]
     assert plan.nodes[0].columns is None
+
+
+def test_one_declared_event_time_applies_to_streams_of_any_name():
+    plan, times = stage_plan("FROM a JOIN b USING (seen)", (), "Seen", "UTC")
+    assert isinstance(plan.nodes[-1], Windowed)
+    assert times == {"a": "Seen", "b": "Seen"}
+
+
+def test_the_last_nanosecond_of_a_day_is_in_the_window_of_its_label(database):
+    [time] = plan_query("SELECT DISTINCT strftime(seen, '%Y-%m-%d') FROM input").nodes[-1].windows
+    last = "SELECT TIMESTAMP_NS '2026-01-01 23:59:59.999999999' AS t"
+    assert database.sql(f"SELECT day({time.value}) FROM ({last})").fetchall() == [(1,)]
+
+
+@pytest.mark.parametrize(
+    ("condition", "seconds"),
+    [
+        ("date_diff('minute', a.t, b.t) BETWEEN -5 AND 10", (-360, 660)),
+        ("abs(extract(epoch FROM b.t - a.t)) < 30", (-31, 31)),
+        ("epoch(a.t) - epoch(b.t) BETWEEN 10 AND 60", (-61, -9)),
+    ],
+)
+def test_a_bound_in_units_of_time_allows_for_rounding(condition, seconds):
+    join = plan_query(f"FROM a JOIN b ON {condition}").nodes[-1]
+    assert join.sides[0].reach == tuple(one * 1_000_000 for one in seconds)
 
 
 def test_an_input_keeps_only_the_columns_that_are_read_through_a_star():

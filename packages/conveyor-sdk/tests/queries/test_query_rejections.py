@@ -61,8 +61,41 @@ REJECTED = [
     (f"SELECT sum(n) FROM §{TOTALS}", "retract"),
     (f"SELECT §n FROM {TOTALS}", "upserts by shop"),
     ("FROM (SELECT §shop COLLATE nocase AS s FROM input) WHERE s = 'a'", "collation"),
+    ("FROM (SELECT s FROM input, (SELECT §shop COLLATE nocase AS s FROM shops))", "collation"),
+    ("SELECT DISTINCT ON (seen) §* REPLACE (seen::DATE AS seen) FROM input", "use QUALIFY"),
+    ("FROM input QUALIFY §row_number() OVER (PARTITION BY id) = 1", "PARTITION BY"),
+    ("SELECT §avg(id) OVER (ORDER BY seen RANGE INTERVAL 1 HOUR PRECEDING) FROM input", "forever"),
+    ("FROM input WHERE §rank() OVER (PARTITION BY seen::DATE) = 1", "use QUALIFY"),
+    ("FROM orders WHERE id IN §(SELECT id FROM payments)", "use EXISTS"),
+    ("FROM orders o WHERE EXISTS (FROM payments p WHERE §p.id = o.id)", "bound one event time"),
+    ("FROM a JOIN b ON §abs(epoch(a.t - b.t)) > 5", "bound one event time"),
+    ("FROM a JOIN §b USING (id) JOIN c USING (id)", "two at a time"),
+    ("SELECT shop, §last(cents ORDER BY seen) FROM input GROUP BY shop", "arg_max"),
+    ("SELECT shop, §count(DISTINCT id) FROM input GROUP BY shop", "add a bucket"),
+    ("SELECT shop, count(*) FROM input GROUP BY ROLLUP (§shop)", "ROLLUP"),
+    ("SELECT shop FROM input GROUP BY shop HAVING §3 > count(*)", "retracted"),
+    ("SELECT §unnest(tags) AS tag, count(*) FROM input GROUP BY tag", "move it to FROM"),
+    ("SELECT §[id, cents], count(*) FROM input GROUP BY 1", "its fields"),
+    (f"FROM {TOTALS} §JOIN shops USING (shop)", "join first"),
+    ("SELECT §shop, count(*) FROM input GROUP BY seen::DATE", "neither in GROUP BY"),
+    ("SELECT id, cents FROM orders UNION ALL SELECT §id FROM refunds", "number of columns"),
+    ("SELECT count(*) FROM input GROUP BY §TUMBLE(seen, INTERVAL 1 HOUR)", "use time_bucket"),
+    ("FROM §HOP(input, seen, INTERVAL 1 HOUR, INTERVAL 2 HOUR)", "sliding"),
+    ("FROM §sessions(input, seen, INTERVAL 1 HOUR)", "takes the arguments"),
 ]
 INVALID = [
+    ("SELECT §lowr(shop) FROM input", 'Did you mean "lower"'),
+    ("SELECT id§::INTEGR FROM input", "INTEGR does not exist"),
+    ("SELECT seen + §INTERVAL '10 minuts' FROM input", "minuts"),
+    ("SELECT §date_trunc('hourly', seen) FROM input", "hourly"),
+    ("SELECT §time_bucket(seen, INTERVAL 1 HOUR) FROM input", "No function matches"),
+    ("SELECT §seen AT TIME ZONE 'Europe/Berln' FROM input", "Berln"),
+    ("SELECT shop FROM input WHERE §count(*) > 1 GROUP BY shop", "use HAVING"),
+    ("FROM input QUALIFY §id > 1", "use WHERE"),
+    ("SELECT seen::DATE, §unnest(tags), count(*) FROM input GROUP BY ALL", "list the keys"),
+    ("SELECT §(SELECT max(shop) FROM shops), count(*) FROM input GROUP BY ALL", "list the keys"),
+    ("SELECT §i.shop, s.shop, count(*) FROM input i, shops s GROUP BY ALL", "two columns"),
+    ("SELECT [§i.id FOR i IN items] FROM input i", "both a table and"),
     ("SELECT 'é',\n  cents FROM input WHERE §)", "syntax error"),
     ("SELECT §$1 FROM input", "no parameters"),
     ("SELECT §#1 FROM input", "use its name"),
@@ -75,10 +108,11 @@ INVALID = [
 @pytest.fixture(scope="module")
 def check_rewrite():
     with duckdb.connect() as database:
-        database.execute(MACROS + "CREATE TABLE shops (shop TEXT)")
-        for name in ("input", "orders", "refunds"):
+        database.execute(MACROS + "CREATE TABLE shops (shop TEXT, region TEXT)")
+        for name in ("input", "orders", "payments", "refunds"):
             database.execute(
-                f"CREATE TABLE {name} (id INT, shop TEXT, cents INT, seen TIMESTAMPTZ)"
+                f"CREATE TABLE {name} "
+                "(id INT, user_id INT, shop TEXT, cents INT, tags TEXT[], seen TIMESTAMPTZ)"
             )
 
         @functools.cache

@@ -17,6 +17,17 @@ _ODD_TIMES = [
 ]
 NEAR_MISSES = [
     *(f"SELECT {time} AS w, <<sum|median>>(n) FROM $a GROUP BY ALL" for time in _ODD_TIMES),
+    "SELECT <<year($t), |>>month($t), day($t), <<hour|minute>>($t), $n FROM $a GROUP BY ALL",
+    "SELECT strftime($t, '<<%m-%d %H|%Y-%m-%d %I|%Y%m%d %M|%Y-%m-%d %H %z>>'), $n FROM $a "
+    "GROUP BY 1",
+    "SELECT $w, n % 2 AS odd, max([n + odd FOR n IN [1, 2]]) FROM $a GROUP BY 1, 2",
+    "SELECT $w, -r.factor AS factor, $n FROM $a x $join rates r USING (k) "
+    "GROUP BY 1, <<2|r.factor>> HAVING factor <> 2",
+    "SELECT x.k, r.k, count(*) FROM $a x, rates r GROUP BY ALL",
+    "SELECT (SELECT max(factor) FROM rates), count(*) FROM $a WHERE n > 999 GROUP BY ALL",
+    "SELECT DISTINCT ON ($t) * REPLACE ($w AS $t) FROM (SELECT $t, n FROM $a) ORDER BY n",
+    "SELECT window_start, count(*) FROM sliding($named, $t, $gap, $step) "
+    "WHERE COLUMNS('^(n|window_end)$$')::VARCHAR NOT LIKE '%:30:%' GROUP BY ALL",
     "SELECT $w AS n, count(*) FROM $a GROUP BY n, $t",
     "SELECT $w AS $t, count(*) FROM $a GROUP BY $t",
     "SELECT $w AS w, k, $n FROM $a GROUP BY <<ROLLUP|CUBE|GROUPING SETS>> (w, k)",

@@ -35,6 +35,10 @@ _LAST_BUCKETS = _BUCKETS | {  # These have another type, or would leave few rows
     "time_bucket(INTERVAL '<<1 day|90 minutes>>', @, '<<America/Havana|Europe/Berlin>>')": 28,
     "time_bucket(INTERVAL '<<1 day|50 minutes>>', @, TIMESTAMPTZ '2020-01-01 02:30:00+01')": 28,
     "epoch_ms(date_trunc('hour', @))": 2,
+    "strftime(<<@|time_bucket(INTERVAL '10 minutes', @)>>, '%Y-%m-%d %H<<|:%M>>')": 4,
+    "<<strftime(@, '%d.%m.%Y')|@::DATE::VARCHAR|date_trunc('hour', @)::VARCHAR>>": 28,
+    "<<last_day(@)|strftime(@, '%Y-%m')>>": 750,
+    "<<epoch(@)::BIGINT // 600|to_timestamp(floor(extract(epoch FROM @) / 600) * 600)>>": 1,
 }
 _PARTS = {
     "test": "<<n > 0|n % 3 <> 1|k IS NOT NULL|d < 9 OR n IS NULL|n NOT IN (2, 3)|true>>",
@@ -55,6 +59,10 @@ _PARTS = {
 _NEAR = (
     "<<y.$u BETWEEN x.$t AND x.$t + $gap|x.$t BETWEEN y.$u - $gap AND y.$u + $step"
     "|y.$u > x.$t - $gap AND y.$u < x.$t|y.$u - $step >= x.$t AND x.$t + INTERVAL 1 HOUR > y.$u>>"
+)
+_NEAR_IN_UNITS = (
+    "<<date_diff('minute', x.$t, y.$u) BETWEEN -10 AND 25|abs(date_diff('hour', y.$u, x.$t)) <= 1"
+    "|abs(epoch(x.$t - y.$u)) <= 1200|epoch(x.$t) - epoch(y.$u) BETWEEN 300 AND 1800>>"
 )
 STEPS = {
     "rows": [
@@ -79,6 +87,8 @@ STEPS = {
         "SELECT $w AS $out, k, $n AS n, $d AS d FROM $a WHERE $test GROUP BY <<ALL|1, 2|k, $w>>",
         "SELECT $w AS $out, min(k) AS k, $n AS n, $d AS d FROM $a GROUP BY 1 HAVING count(*) < 5",
         "SELECT $w AS $out, k, $n AS n, $d AS d FROM $a GROUP BY $w, ROLLUP (k)",
+        "SELECT $w AS $out, x.k, sum(list_sum([n * x.n FOR n IN [1, factor]])) AS n, $d AS d "
+        "FROM $a x $join rates r USING (k) GROUP BY 1, 2 HAVING k IS NOT NULL",
     ],
     "sliding": [
         "SELECT window_<<start|end>> AS $out, k, $n AS n, $d AS d "
@@ -103,6 +113,9 @@ STEPS = {
     "join": [
         f"SELECT x.$t AS $out, x.k, y.n, x.d FROM $a x $join $b y ON $keys AND {_NEAR}",
         f"SELECT y.$u AS $out, y.k, x.n - y.n AS n, x.d FROM $a x, $b y WHERE $keys AND {_NEAR}",
+        f"SELECT x.$t AS $out, x.k, y.n, x.d FROM $a x $join $b y ON $keys AND {_NEAR_IN_UNITS}",
+        "SELECT $u AS $out, y.k, n, d FROM $b y<<|, rates>> "
+        f"WHERE <<|NOT>> EXISTS (SELECT <<1|*|x.d>> FROM $named x WHERE $keys AND {_NEAR})",
         "SELECT x.w AS $out, x.k, y.n, x.d FROM (SELECT $w AS w, k, n, d FROM $a) x $join "
         "(SELECT $v AS w, k, $n AS n FROM $b GROUP BY ALL) y <<USING (w, k)|ON x.w = y.w>>",
     ],
@@ -123,6 +136,8 @@ RESULTS = {
 }
 _STEP_HOURS = 2
 """The most that a template delays its results, apart from its bucket."""
+_IN_UNITS_HOURS = 4
+"""What a join's bound in units of time adds, for rounding and daylight saving time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,6 +178,7 @@ class _Composer:
         b, u = self._relation(chance.randint(0, depth)) if "$b" in template else (a, t)
         bucket, hours = chance.choice(list(buckets.items()))
         self.hours += _STEP_HOURS + hours * ("$w" in template)
+        self.hours += _IN_UNITS_HOURS * ("date_diff" in template or "epoch(" in template)
         bucket, out = self._chosen(bucket), chance.choice(["seen", "slot", '"Event time"'])
         w, v = bucket.replace("@", t), bucket.replace("@", u)
         text = Template(template).substitute(values, a=a, named=a, b=b, t=t, u=u, w=w, v=v, out=out)

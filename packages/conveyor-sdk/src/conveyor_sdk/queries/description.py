@@ -25,12 +25,10 @@ from conveyor_sdk.queries.plan import (
     Sessions,
     Time,
     Windowed,
+    readers,
 )
 from conveyor_sdk.queries.planning import syntax
 from conveyor_sdk.queries.planning.planner import plan_query
-
-_UNUSED = "$unused"
-"""As a stream's event time, it keeps the planner from assuming another column."""
 
 
 class StepDescription(NamedTuple):
@@ -49,7 +47,7 @@ def describe(plan: Plan) -> list[StepDescription]:
 
 def signature(plan: Plan, *, references: Iterable[str] = (), time_zone: str = "UTC") -> str:
     """Return the string to store with a query's state. Compare it with `misfit`."""
-    times = {node.stream: node.event_time or _UNUSED for node in inputs(plan)}
+    times = dict(plan.declared_times)
     arguments = {"references": sorted(references), "event_times": times, "time_zone": time_zone}
     return json.dumps({"query": plan.query, "arguments": arguments, "nodes": _outline(plan)})
 
@@ -119,6 +117,7 @@ def _written(time: Time) -> str:
     """Return a window's expression much as the user wrote it."""
     text = syntax.render(syntax.expression(time.value, t=syntax.column(time.column)))
     text = re.sub(r"CAST\(('[^']*') AS INTERVAL\)", r"INTERVAL \1", text)
+    text = re.sub(r"conveyor_local\((.*)\)\)$", r"\1)", text)
     unquoted = r"to_(\w+)\((?:CAST\(trunc\()?CAST\('?(\d+)'? AS DOUBLE\)(?:\) AS \w+\))?\)"
     return re.sub(unquoted, r"INTERVAL '\2 \1'", text)
 
@@ -143,23 +142,24 @@ def _layout(plan: Plan) -> dict[str, object]:
     layout: dict[str, object] = {}
     included: list[Node] = []
     for node in reversed(plan.nodes):
-        # Each kind of node has its own fields for the names of its inputs.
-        readers = [one for one in included if repr(node.name) in repr(one)]
-        if readers or not isinstance(node, Input | Rowwise):
+        downstream = readers(node.name, included)
+        if downstream or not isinstance(node, Input | Rowwise):
             included.append(node)
-            layout[node.name] = _meaning(node, readers)
+            layout[node.name] = _meaning(node, downstream)
     return layout
 
 
-def _meaning(node: Node, readers: list[Node]) -> object:
-    """Reduce a node to what affects stored data. Its results do only if it has `readers`."""
+def _meaning(node: Node, downstream: list[Node]) -> object:
+    """Reduce a node to what affects stored data. Its results do only if read `downstream`."""
     if isinstance(node, Input):
         return node.event_time
     if isinstance(node, Rowwise):
         tree = _normal(node.sql)
-        for part in syntax.walk(tree):
+        for part in syntax.walk(tree, lambda each: "class" not in each):
             part.pop("where_clause", None)  # An edited filter applies to the rows that follow.
-        if not any(map(_keeps_rows, readers)) and all(map(_is_plain, tree.get("select_list", ()))):
+        if not any(map(_keeps_rows, downstream)) and all(
+            map(_is_plain, tree.get("select_list", ()))
+        ):
             tree.pop("select_list", None)  # The readers' aggregates name the columns that matter.
         return tree
     if isinstance(node, Running):
@@ -167,7 +167,7 @@ def _meaning(node: Node, readers: list[Node]) -> object:
     if isinstance(node, Windowed):
         times = {time for some in node.times.values() for time in some} | {*node.windows}
         start = node.partials and _normal(node.partials.start)
-        return node.windows, times, start, _normal(node.sql) if readers else None
+        return node.windows, times, start, _normal(node.sql) if downstream else None
     return replace(node, absent=frozenset())
 
 

@@ -49,6 +49,7 @@ WINDOW whole AS (PARTITION BY "$key", "$session");
 _TOTAL = "((avg(x) EXPORT_STATE)::STRUCT(count UBIGINT, value {})).value"
 _TIMES = "DATE TIME TIME_NS TIMETZ TIMESTAMP TIMESTAMP_S TIMESTAMP_MS TIMESTAMP_NS TIMESTAMPTZ"
 PARTIAL_MACROS = f"""
+CREATE OR REPLACE TEMP MACRO conveyor_local(t) AS conveyor_time(t, epoch_us(t))::TIMESTAMP;
 CREATE OR REPLACE TEMP MACRO conveyor_total
     {"".join(f"(x {kind}) AS {_TOTAL.format('HUGEINT')}, " for kind in _TIMES.split())}
     (x INTERVAL) AS {_TOTAL.format("INTERVAL")},
@@ -66,6 +67,9 @@ CREATE OR REPLACE TEMP MACRO conveyor_quotient
     (average DOUBLE, total, n) AS total / n,
     (average, total, n) AS average;
 """
-"""The parts of `avg`, which only plans use. DuckDB computes it as `sum(x) / count(x)` only for
-numbers without FILTER. Otherwise it rounds differently, and times and intervals have no `sum`.
+"""The macros that only plans use.
+
+`conveyor_local` is a cast to local time that truncates nanoseconds, as `strftime` does. The others
+are the parts of `avg`. DuckDB computes it as `sum(x) / count(x)` only for numbers without FILTER.
+Otherwise it rounds differently, and times and intervals have no `sum`.
 """

@@ -12,7 +12,7 @@ length, origin and time zone.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 
@@ -174,6 +174,7 @@ class Plan:
         key: The result's column that becomes the record key, if any.
         event_time: The result's column that becomes the event time, if any.
         upsert_key: The columns by which a result replaces an earlier one, or None if all are final.
+        declared_times: The declared event-time column of each stream that has one.
     """
 
     query: str
@@ -181,3 +182,24 @@ class Plan:
     key: str = ""
     event_time: str = ""
     upsert_key: tuple[str, ...] | None = None
+    declared_times: Mapping[str, str] = field(default_factory=dict, compare=False)
+
+
+def readers(name: str, nodes: Iterable[Node]) -> list[Node]:
+    """Return those of `nodes` that read the node `name`."""
+    return [node for node in nodes if name in _inputs(node)]
+
+
+def _inputs(node: Node) -> tuple[str, ...]:
+    match node:
+        case Rowwise():
+            return node.inputs
+        case Running():
+            return (node.input,)
+        case Sessions():
+            return (node.time.node,)
+        case Windowed():
+            return tuple(time.node for time in node.windows)
+        case Joined():
+            return tuple(side.time.node for side in node.sides)
+    return ()

@@ -19,7 +19,11 @@ _ADVICE = {
 def check_expressions(query: Ast) -> None:
     """Reject unknown kinds of expression, and anything whose result differs between runs."""
     for part in syntax.walk(query):
-        if "class" in part and part["class"] not in _EXPRESSIONS:
+        # The parser itself adds positional references, for `ARRAY(SELECT ... ORDER BY ...)`.
+        is_added = part.get("class") == "POSITIONAL_REFERENCE" and not part.get(
+            "query_location_length"
+        )
+        if "class" in part and part["class"] not in _EXPRESSIONS and not is_added:
             raise Rejection(part, _ADVICE.get(part["class"], "this expression is not supported"))
         if functions.is_volatile(part):
             raise Rejection(
@@ -34,6 +38,18 @@ def check_expressions(query: Ast) -> None:
                 "a sample would depend on how rows are batched; filter by a hash of a column",
                 rewrites.SAMPLE,
             )
+
+
+def check_lambdas(query: Ast) -> None:
+    """Reject `x.y` if `x` is both a parameter and a table. Only the table's columns decide it."""
+    parts = list(syntax.walk(query))
+    tables = {(syntax.table_alias(part),) for part in parts if "column_name_alias" in part}
+    for function in (part for part in parts if part.get("syntax_type") == "LAMBDA_KEYWORD"):
+        both = tables & set(map(syntax.path, syntax.walk(function["lhs"])))
+        for part in syntax.walk(function["expr"]):
+            if (names := syntax.path(part))[1:] and names[:1] in both:
+                reason = f"{names[0]} is both a table and a lambda's parameter; rename one of them"
+                raise Rejection(part, reason)
 
 
 def check_modifiers(query: Ast) -> None:
@@ -52,6 +68,20 @@ def check_modifiers(query: Ast) -> None:
                 "ORDER BY would wait for the end of the stream; remove it and sort where you read "
                 "the results, or rank the rows of each window",
                 rewrites.TOP,
+            )
+
+
+def check_distinct_on(select: Ast) -> None:
+    """Reject a star that changes columns, because the keys of DISTINCT ON could mean either."""
+    if not any(modifier.get("distinct_on_targets") for modifier in select["modifiers"]):
+        return
+    for item in filter(scopes.has_star, select["select_list"]):
+        if item["class"] != "STAR" or any(map(item.get, ("alias", "replace_list", "rename_list"))):
+            raise Rejection(
+                item,
+                "DISTINCT ON cannot be combined with REPLACE, RENAME or an expression of COLUMNS; "
+                "list the columns, or use QUALIFY",
+                rewrites.DEDUPLICATED,
             )
 
 
@@ -92,7 +122,7 @@ def check_subqueries(block: Block) -> None:
 def check_uncorrelated(query: Ast, neighbours: set[str]) -> None:
     """Reject a subquery of a stream that refers to the tables next to it in FROM."""
     parts = list(syntax.walk(query))
-    own = {(part.get("alias") or part.get("table_name", "")).lower() for part in parts}
+    own = set(map(syntax.table_alias, parts))
     for part in parts:
         if syntax.path(part)[1:] and syntax.path(part)[0] in neighbours - own:
             reason = "a lateral subquery would read the whole stream for each row; use a join"
@@ -105,8 +135,7 @@ def check_portable(tree: list[Ast]) -> None:
         if syntax.function_name(item) == "row":
             reason = "a tuple cannot pass between the steps of a query; name its fields"
             raise Rejection(item, reason, "SELECT {id: id, shop: shop} AS pair FROM input")
-    boolean = ("COMPARISON", "BETWEEN")
-    for part in syntax.walk(tree, lambda each: each.get("class") not in boolean):
+    for part in syntax.walk(tree, lambda each: not str(each.get("type")).startswith("COMPARE_")):
         if part.get("class") == "COLLATE" or part.get("type_name", "").lower() == "enum":
             raise Rejection(
                 {"part": part, "otherwise": tree},

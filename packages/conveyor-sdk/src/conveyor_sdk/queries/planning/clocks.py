@@ -88,10 +88,9 @@ def derive(part: Ast, of_column: Callable[[Ast], Clock | None], time_zone: str) 
 
 def _step(part: Ast, zone: str) -> _Step | None:
     if part["class"] == "CAST":
-        target = part["type_expr"].get("type_name", "").lower()
-        if target == "date":
-            return _bucket(part["child"], _DAY, zone)
-        return _local(part["child"], zone) if target.startswith(_TIMESTAMPS) else None
+        return _cast(part["child"], syntax.cast_type(part), zone)
+    if (field := extracted(part)) and field[0] in _CONVERSIONS:
+        return _Step(field[1])
     name = syntax.function_name(part)
     given = syntax.arguments(part) if name else []
     variable = [index for index, each in enumerate(given) if not syntax.is_constant(each)]
@@ -112,14 +111,36 @@ def _step(part: Ast, zone: str) -> _Step | None:
                 step = _Step(time, width=1 if name == "//" else 0)
         case "floor", [0], [time] if _counts_time(time):
             step = _Step(time, width=1)
-        case _, [0], [time] if name in _CONVERSIONS:
-            step = _Step(time)
+        case "conveyor_local", [0], [time]:
+            step = _local(time, zone)
+        case "last_day", [0], [time]:
+            step = _bucket(time, 30 * _DAY, zone)
     return step
+
+
+def _cast(time: Ast, target: str, zone: str) -> _Step | None:
+    if target == "date":
+        return _bucket(time, _DAY, zone)
+    if target in ("bigint", "integer") and _counts_time(time):
+        return _Step(time, width=1)
+    return _local(time, zone) if target.startswith(_TIMESTAMPS) else None
+
+
+def extracted(part: Ast) -> tuple[str, Ast] | None:
+    """Return the name and the operand of `name(operand)` or `extract(name FROM operand)`."""
+    name = syntax.function_name(part)
+    match name, syntax.arguments(part) if name else []:
+        case "date_part" | "datepart", [field, operand]:
+            return (syntax.literal(field, "STRING") or "").lower(), operand
+        case _, [operand]:
+            return name, operand
+    return None
 
 
 def _counts_time(part: Ast) -> bool:
     """Tell `epoch(seen) // 60` from `cents // 60`, which must not be assumed to be a window."""
-    return any(syntax.function_name(each).startswith("epoch") for each in syntax.expressions(part))
+    fields = filter(None, map(extracted, syntax.expressions(part)))
+    return any(name.startswith("epoch") for name, _ in fields)
 
 
 def _seconds(width: Ast) -> float:
@@ -127,17 +148,18 @@ def _seconds(width: Ast) -> float:
     return (30 * months + days) * _DAY + seconds
 
 
-def _is_utc(zone: str) -> bool:
+def is_utc(zone: str) -> bool:
+    """Return whether a zone's name, which may be quoted, means UTC."""
     return zone.strip("'").lower() in _UTC
 
 
 def _local(time: Ast, zone: str) -> _Step:
-    return _Step(time, bound="now" if _is_utc(zone) else f"least(now, later - {_SHIFT})")
+    return _Step(time, bound="now" if is_utc(zone) else f"least(now, later - {_SHIFT})")
 
 
 def _bucket(time: Ast, width: float, zone: str, local_from: int = _DAY) -> _Step:
     """Long buckets follow local time, so their bound allows for a clock about to fall back."""
-    if width < local_from or _is_utc(zone):
+    if width < local_from or is_utc(zone):
         return _Step(time, width)
     now, later = (
         f"epoch_us(timezone({zone}, t::TIMESTAMPTZ{shift}))" for shift in ("", f" + {_SHIFT}")
@@ -156,8 +178,8 @@ def _time_bucket(width: Ast, time: Ast, rest: list[Ast], zone: str) -> _Step | N
         if offset[0]:
             return _Step(time, _seconds(width), "t - INTERVAL '1 day'", "now - INTERVAL '1 day'")
         return _Step(time, _seconds(width))
-    origin = rest[0].get("type_expr", {}).get("type_name") or syntax.function_name(rest[0])
-    if any(word in origin.lower() for word in ("timestamp", "date", "timezone")):
+    origin = syntax.cast_type(rest[0]) or syntax.function_name(rest[0])
+    if any(word in origin for word in ("timestamp", "date", "timezone")):
         return _bucket(time, _seconds(width), zone)
     return None
 
@@ -171,4 +193,4 @@ def _shifted(time: Ast, offset: Ast, zone: str) -> _Step | None:
     if length[0]:
         return _Step(time, bound=f"now - INTERVAL '24 hours' - {_SHIFT}")
     # Days are added in local time, where both the operand and the result can be near a change.
-    return _Step(time, bound=f"now - {_SHIFT}" if length[1] and not _is_utc(zone) else "now")
+    return _Step(time, bound=f"now - {_SHIFT}" if length[1] and not is_utc(zone) else "now")

@@ -16,14 +16,9 @@ def stage_plan(
     query: str, references: Collection[str], time: str | Mapping[str, str] | None, time_zone: str
 ) -> tuple[Plan, dict[str, str]]:
     """Return the plan, and the declared event-time column of each stream."""
-
-    def planned(times: Mapping[str, str]) -> Plan:
-        return plan_query(query, references=references, event_times=times, time_zone=time_zone)
-
-    plan = planned({"input": time} if isinstance(time, str) else time or {})
+    plan = plan_query(query, references=references, event_times=time, time_zone=time_zone)
     names = [node.stream for node in plan.nodes if isinstance(node, Input)]
-    times = by_stream("the event time", time, names)
-    return planned(times) if times else plan, times
+    return plan, by_stream("the event time", time, names)
 
 
 def by_stream(what: str, option: T | Mapping[str, T] | None, names: Sequence[str]) -> dict[str, T]:

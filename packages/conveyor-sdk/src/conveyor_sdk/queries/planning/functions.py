@@ -58,6 +58,11 @@ def _classes(name: str) -> frozenset[str]:
     return frozenset(found)
 
 
+def is_known(name: str) -> bool:
+    """Return whether a lower-case name is that of a function which an expression can call."""
+    return bool(_classes(name))
+
+
 def is_aggregate(part: Ast) -> bool:
     """Return whether `part` calls an aggregate without OVER, also through a macro like `wavg`."""
     return "aggregate" in _classes(syntax.function_name(part))

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TypeGuard
 
-from conveyor_sdk.queries.plan import Node, Rowwise, Time
+from conveyor_sdk.queries.plan import Node, Rowwise, Time, readers
 from conveyor_sdk.queries.planning import syntax
 
 _CHARACTERS_MAX = 20_000
@@ -26,11 +26,8 @@ def fuse(nodes: dict[str, Node]) -> None:
         first = nodes[name]
         if not is_fusible(first) or first.absent or len(repr(first)) > _CHARACTERS_MAX:
             continue
-        # Each kind of node has its own fields for the names of its inputs.
-        readers = [
-            each for each in nodes.values() if each is not first and repr(name) in repr(each)
-        ]
-        if len(readers) == 1 and is_fusible(second := readers[0]) and second.inputs == (name,):
+        found = readers(name, nodes.values())
+        if len(found) == 1 and is_fusible(second := found[0]) and second.inputs == (name,):
             nodes[second.name] = _merged(first, second)
             del nodes[name]
 

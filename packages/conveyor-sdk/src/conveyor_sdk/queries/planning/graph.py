@@ -61,10 +61,16 @@ class Relation:
 
 @dataclass(slots=True)
 class Graph:
-    """A plan under construction."""
+    """A plan under construction.
 
-    event_times: Mapping[str, str]
+    Attributes:
+        event_times: The event-time column of all streams, or of each by its lower-case name.
+        declared_times: The lower-case event-time columns of the streams that are read so far.
+    """
+
+    event_times: str | Mapping[str, str]
     time_zone: str
+    declared_times: dict[str, str] = field(default_factory=dict)
     nodes: dict[str, Node] = field(default_factory=dict)
     relations: dict[str, Relation] = field(default_factory=dict)
     _counts: Counter[str] = field(default_factory=Counter)
@@ -98,7 +104,9 @@ class Graph:
     def input(self, stream: str) -> Relation:
         """Return the rows of an upstream stage."""
         name = f"$input_{stream}"
-        declared = self.event_times.get(stream, "").lower()
+        times = self.event_times
+        if declared := (times if isinstance(times, str) else times.get(stream, "")).lower():
+            self.declared_times[stream] = declared
 
         def follows(column: str) -> tuple[Clock, ...]:
             node = self.nodes[name]
@@ -131,6 +139,11 @@ class Graph:
             node = self.nodes[node.name]
             self.nodes[node.name] = replace(node, times={**node.times, column: times})
         return clock.time
+
+    def bucket_advice(self) -> str:
+        """Return what a rejection calls a window, with the event-time columns if they are known."""
+        columns = " or ".join(dict.fromkeys(self.declared_times.values()))
+        return f"a bucket of event time ({columns})" if columns else "a bucket of event time"
 
     def forbid(self, name: str, column: str) -> None:
         """Record that the plan is only right if the node `name` has no such column."""

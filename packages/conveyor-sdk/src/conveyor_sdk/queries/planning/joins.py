@@ -69,7 +69,7 @@ def _streams(block: Block, table: Ast) -> dict[str, Source]:
 def _reads_only(block: Block, part: Ast, source: Source) -> bool:
     tables = {block.qualifier(each) for each in scopes.references(part)}
     classes = {each["class"] for each in syntax.expressions(part)}
-    return tables == {source} and classes.isdisjoint(("SUBQUERY", "STAR", "POSITIONAL_REFERENCE"))
+    return tables == {source} and classes.isdisjoint(("SUBQUERY", "STAR"))
 
 
 def _with_own_inputs(block: Block) -> Block:

@@ -9,8 +9,8 @@ from __future__ import annotations
 import math
 from dataclasses import replace
 
-from conveyor_sdk.queries.plan import Node, Partials, Rowwise, Sessions, Time, Windowed
-from conveyor_sdk.queries.planning import functions, syntax
+from conveyor_sdk.queries.plan import Partials, Rowwise, Sessions, Time, Windowed, readers
+from conveyor_sdk.queries.planning import functions, scopes, syntax
 from conveyor_sdk.queries.planning.graph import Clock, Graph
 from conveyor_sdk.queries.planning.partials import decompose, grouped
 from conveyor_sdk.queries.planning.syntax import Ast
@@ -53,7 +53,8 @@ def _with_panes(graph: Graph, node: Windowed) -> Windowed:
     early = [item for item in start["select_list"] if item not in late]
     whole_rows = {one["from_table"]["alias"].lower() for one in (start, rows)}
     if (
-        not (_has_one_reader(graph, read) and _has_one_reader(graph, macro))
+        any(len(readers(one.name, graph.nodes.values())) != 1 for one in (read, macro))
+        or scopes.has_star(rows["where_clause"])
         or (_names(late) | macro.times.keys()) - {*BOUNDS}
         or _names([early, rows["where_clause"]]) & {*BOUNDS, *whole_rows}
     ):
@@ -121,11 +122,6 @@ def _only_filters(select: Ast) -> bool:
         and not select["from_table"]["column_name_alias"]
         for item in select["select_list"]
     )
-
-
-def _has_one_reader(graph: Graph, node: Node) -> bool:
-    # Whatever its kind, a reader has the name in its SQL.
-    return sum(syntax.quote(node.name) in repr(other) for other in graph.nodes.values()) == 1
 
 
 def _names(tree: object) -> set[str]:

@@ -7,7 +7,7 @@ survive an upgrade of DuckDB, and a cast converts them when an input column wide
 from __future__ import annotations
 
 from conveyor_sdk.queries.plan import Partials
-from conveyor_sdk.queries.planning import functions, syntax
+from conveyor_sdk.queries.planning import functions, rewrites, syntax
 from conveyor_sdk.queries.planning.syntax import Ast, Rejection
 
 _SELF_MERGING = ("sum", "min", "max", "any_value", "bool_and", "bool_or")
@@ -22,7 +22,7 @@ _EXTREMES = {
     **dict.fromkeys(("arg_max", "argmax", "max_by"), "max"),
 }
 _AFTER_GROUPING = ("select_list", "having", "qualify", "modifiers")
-_OPAQUE = ("SUBQUERY", "LAMBDA", "STAR", "POSITIONAL_REFERENCE")
+_OPAQUE = ("SUBQUERY", "LAMBDA")
 
 
 def decompose(select: Ast, window: Ast | None) -> Partials | None:
@@ -41,7 +41,7 @@ def split(select: Ast, window: Ast | None) -> Partials:
     """
     groups = select["group_expressions"]
     if len(select["group_sets"]) > 1:
-        raise Rejection(next(iter(groups), None), "ROLLUP, CUBE or GROUPING SETS")
+        raise Rejection(next(iter(groups), None), "ROLLUP, CUBE or GROUPING SETS", rewrites.ROLLUP)
     if not groups and not functions.aggregates(select):
         raise Rejection(select["select_list"][0], "a result without aggregates")
     for part in syntax.expressions(select):
@@ -97,6 +97,8 @@ class _Columns:
 
     def _aggregate(self, call: Ast) -> Ast:
         name, values = syntax.function_name(call), syntax.arguments(call)
+        if name in ("first", "last"):
+            raise Rejection(call, name, rewrites.LATEST)
         if call["distinct"] or call["order_bys"]["orders"]:
             raise Rejection(call, f"{name} with DISTINCT or ORDER BY")
         if call["schema"] or call["export_state"] or any(one["name"] for one in call["arguments"]):

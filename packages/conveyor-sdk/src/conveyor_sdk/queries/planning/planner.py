@@ -10,7 +10,7 @@ import duckdb
 
 from conveyor_sdk.queries.errors import QueryError
 from conveyor_sdk.queries.plan import Input, Node, Plan, Rowwise
-from conveyor_sdk.queries.planning import admission, scopes, syntax
+from conveyor_sdk.queries.planning import admission, mistakes, scopes, syntax
 from conveyor_sdk.queries.planning.fusion import fuse
 from conveyor_sdk.queries.planning.graph import UNKNOWN, Graph, Relation
 from conveyor_sdk.queries.planning.panes import use_panes
@@ -25,7 +25,7 @@ def plan_query(
     query: str,
     *,
     references: Iterable[str] = (),
-    event_times: Mapping[str, str] | None = None,
+    event_times: str | Mapping[str, str] | None = None,
     time_zone: str = "UTC",
 ) -> Plan:
     """Plan a query without knowing the columns of its tables.
@@ -33,14 +33,15 @@ def plan_query(
     Args:
         query: One SELECT statement in DuckDB's dialect.
         references: The names of the reference tables. Every other table is a stream.
-        event_times: The event-time column of each stream. For a stream that is not listed, the
-            plan assumes the column that the query buckets; see `Input.event_time`.
+        event_times: The event-time column of all streams, or of each. For a stream without one,
+            the plan assumes the column that the query buckets; see `Input.event_time`.
         time_zone: The zone in which the query runs.
 
     Raises:
         QueryError: The query is invalid, or needs unbounded state or retractions.
     """
-    times = {stream.lower(): column for stream, column in (event_times or {}).items() if column}
+    if not isinstance(times := event_times or "", str):
+        times = {stream.lower(): column for stream, column in times.items() if column}
     try:
         return _plan(query, references, Graph(times, time_zone))
     except Rejection as rejection:
@@ -64,8 +65,11 @@ def _plan(query: str, references: Iterable[str], graph: Graph) -> Plan:
         )
     if (null := query.encode().find(0)) >= 0:
         raise Rejection({"query_location": null}, "the query contains a null character; use chr(0)")
-    tree = spell_out(syntax.bounded(syntax.parse(query)))
+    written = syntax.bounded(syntax.parse(query))
+    admission.check_lambdas(written)
+    tree = spell_out(written)
     admission.check_expressions(tree)
+    mistakes.check_query(tree)
     relations = Relations(graph)
     tables = {name.lower(): functools.partial(syntax.table, name) for name in references}
     result = relations.stream(relations.query(tree, tables, outermost=True))
@@ -86,7 +90,8 @@ def _plan(query: str, references: Iterable[str], graph: Graph) -> Plan:
         for name, node in graph.nodes.items()
     )
     key = result.upsert_key
-    return Plan(query, nodes, key[0].lower() if key and len(key) == 1 else "", event_time, key)
+    record_key = key[0].lower() if key and len(key) == 1 else ""
+    return Plan(query, nodes, record_key, event_time, key, graph.declared_times)
 
 
 def _event_time(graph: Graph, result: Relation) -> str:

@@ -9,7 +9,16 @@ import functools
 from collections.abc import Callable, Mapping
 
 from conveyor_sdk.queries.plan import Rowwise
-from conveyor_sdk.queries.planning import admission, rewrites, scopes, splitting, syntax, windows
+from conveyor_sdk.queries.planning import (
+    admission,
+    functions,
+    rewrites,
+    scopes,
+    splitting,
+    syntax,
+    windows,
+)
+from conveyor_sdk.queries.planning.exists import as_joins
 from conveyor_sdk.queries.planning.graph import UNKNOWN, Clock, Graph, Relation
 from conveyor_sdk.queries.planning.joins import plan_join
 from conveyor_sdk.queries.planning.scopes import Block
@@ -24,6 +33,11 @@ Tables = Mapping[str, Callable[[], Ast]]
 
 _GENERATORS = ("unnest", "range", "generate_series", "json_each", "json_tree")
 _MACROS = ("sliding", "sessions")
+_TESTS = ("EXISTS", "ANY")
+_UNBOUNDED_TEST = (
+    "this condition would need the whole stream; use EXISTS or NOT EXISTS in WHERE, on one table "
+    "and with a time bound, or declare a table that is not a stream under `tables`"
+)
 _DECLARE = "read it with a source stage, or declare it as a reference table under `tables`"
 
 
@@ -45,11 +59,14 @@ class Relations:
             tables = {**tables, entry["key"].lower(): functools.cache(plan)}
         query = {**query, "cte_map": {"map": []}}
         if query["type"] == "SELECT_NODE":
+            query = as_joins(query, lambda one: self.stream(self._named(one, tables)), self.usage)
             source = self._table(query["from_table"], tables, set())
             query = {**self._static({**query, "from_table": None}, tables), "from_table": source}
             block = Block(self.graph, syntax.bounded(query))
             if block.streams:
-                admission.check_portable([] if outermost else query["select_list"])
+                if not outermost:
+                    read = [each.table for each in block.sources]
+                    admission.check_portable([*query["select_list"], *read])
                 return syntax.table(self._select(block).name)
         elif query["type"] == "SET_OPERATION_NODE":
             branches = [self.query(child, tables) for child in query["children"]]
@@ -79,6 +96,8 @@ class Relations:
         """Plan the subqueries within `tree`, none of which may read a stream."""
 
         def visit(part: Ast) -> Ast | None:
+            if rejection is None and part is not tree and part.get("subquery_type") in _TESTS:
+                return self._static(part, tables, Rejection(part, _UNBOUNDED_TEST, rewrites.UNPAID))
             if part is tree or not syntax.is_query(part):
                 return None
             table = self.query(part, tables)
@@ -95,7 +114,10 @@ class Relations:
 
     def _select(self, block: Block) -> Relation:
         admission.check_modifiers(block.select)
+        admission.check_distinct_on(block.select)
         admission.check_subqueries(block)
+        for call in functions.aggregates(block.select["where_clause"]):
+            raise Rejection(call, "WHERE cannot use an aggregate; use HAVING")
         first = self.graph.relations[block.streams[0].table["table_name"]]
         if syntax.canonical(block.select) == syntax.canonical(_everything(block.streams[0].table)):
             return first
@@ -140,8 +162,7 @@ class Relations:
             count = sum(each.startswith("unnamed_subquery") for each in neighbours)
             alias = alias or name or f"unnamed_subquery{count + 1 if count else ''}"
         neighbours.add(alias.lower())
-        place = {key: value for key, value in table.items() if key.startswith("query_location")}
-        return {**planned, **place, "alias": alias}
+        return {**planned, **_place(table), "alias": alias}
 
     def _join(self, join: Ast, tables: Tables, neighbours: set[str]) -> Ast:
         sides = {side: self._table(join[side], tables, neighbours) for side in ("left", "right")}
@@ -166,6 +187,8 @@ class Relations:
         name = syntax.function_name(call)
         if name in _GENERATORS:
             return self._static(table, tables)
+        if name in rewrites.FOREIGN_WINDOWS:
+            raise Rejection(table, *rewrites.FOREIGN_WINDOWS[name])
         if name not in _MACROS:
             allowed = ", ".join(_GENERATORS + _MACROS)
             reason = (
@@ -179,7 +202,7 @@ class Relations:
             reason = f"{name} takes the name of a stream or of a WITH query, and has no ordinality"
             raise Rejection(first, reason, rewrites.SLIDING)
         require_final(source, table)
-        result = plan_macro(self.graph, self._static(call, tables), source)
+        result = plan_macro(self.graph, self._static(call, tables) | _place(table), source)
         parts = syntax.walk(syntax.arguments(call)[1:])
         self.usage.read(source, (column for part in parts for column in syntax.path(part)))
         self.usage.copy(source, result)
@@ -224,6 +247,10 @@ class Relations:
         sql = syntax.render(_everything(table))
         node = Rowwise(name=self.graph.name("rows"), inputs=(source.name,), sql=sql)
         return syntax.table(self.graph.add(node, columns, follows).name)
+
+
+def _place(table: Ast) -> Ast:
+    return {key: value for key, value in table.items() if key.startswith("query_location")}
 
 
 def _everything(table: Ast) -> Ast:

@@ -3,29 +3,32 @@
 from __future__ import annotations
 
 from conveyor_sdk.queries.plan import Running
-from conveyor_sdk.queries.planning import functions, syntax
+from conveyor_sdk.queries.planning import functions, rewrites, syntax
 from conveyor_sdk.queries.planning.graph import Graph, Relation
 from conveyor_sdk.queries.planning.partials import split
 from conveyor_sdk.queries.planning.scopes import Block
 from conveyor_sdk.queries.planning.syntax import Ast, Rejection
 
-_WITH_WINDOW = (
-    "SELECT shop, time_bucket(INTERVAL '1 hour', seen) AS hour, {} FROM input GROUP BY ALL"
-)
+_WITH_WINDOW = rewrites.GROUPED.replace("sum(cents) AS cents", "median(cents), count(DISTINCT id)")
+_NESTED = ("list_value", "struct_pack", "row", "map")
 _RISING = ("count", "count_star", "count_if", "countif", "max")
 _STAYS_TRUE = {
-    "COMPARE_GREATERTHAN": _RISING,
-    "COMPARE_GREATERTHANOREQUALTO": _RISING,
-    "COMPARE_LESSTHAN": ("min",),
-    "COMPARE_LESSTHANOREQUALTO": ("min",),
+    "COMPARE_GREATERTHAN": {"left": _RISING, "right": ("min",)},
+    "COMPARE_LESSTHAN": {"left": ("min",), "right": _RISING},
 }
-"""The aggregates for which no further row can make a comparison with a constant false."""
+"""For each side of a comparison, the aggregates with which no further row can make it false."""
 
 
 def plan_running(graph: Graph, block: Block) -> Relation:
     """Add a `Running` node for a grouping of one node by explicit expressions."""
     select = block.select
-    _check_one_row_per_group(select)
+    for call in filter(functions.is_unnest, syntax.expressions(select["select_list"])):
+        raise Rejection(
+            call,
+            "UNNEST in an aggregation without a window could have to retract earlier results; "
+            "move it to FROM, or add a window",
+            "SELECT tag, count(*) FROM input, unnest(tags) AS t(tag) GROUP BY tag",
+        )
     try:
         partials = split(select, None)
     except Rejection as part:
@@ -33,8 +36,8 @@ def plan_running(graph: Graph, block: Block) -> Relation:
             part.at,
             f"an aggregation without a window cannot use {part}. It keeps no rows, only each "
             "group's count, sum, avg, min, max, arg_min, arg_max, any_value, and bool_ and bit_ "
-            "aggregates",
-            _WITH_WINDOW.format("median(cents), count(DISTINCT user_id)"),
+            f"aggregates. Use those, or add {graph.bucket_advice()} to GROUP BY",
+            part.rewrite or _WITH_WINDOW,
         ) from None
     if select["having"]:
         _check_stays_true(select["having"], select)
@@ -46,30 +49,25 @@ def plan_running(graph: Graph, block: Block) -> Relation:
 def _key(select: Ast) -> tuple[str, ...]:
     """Return the output column of each expression in GROUP BY."""
     names = {syntax.canonical(one): syntax.output_name(one) for one in select["select_list"][::-1]}
+    columns = [syntax.output_name(one).lower() for one in select["select_list"]]
     key = []
     for group in select["group_expressions"]:
+        if syntax.function_name(group) in _NESTED:
+            reason = "the key of an upsert cannot be a list, a struct or a map; group by its fields"
+            raise Rejection(group, reason, rewrites.TOTALS)
         if name := names.get(syntax.canonical(group)):
+            if columns.count(name.lower()) > 1:
+                reason = f"the results are upserts by {name}, but two columns have that name"
+                raise Rejection(group, f"{reason}; rename one with AS")
             key.append(name)
         elif not syntax.is_constant(group):
             raise Rejection(
                 group,
                 "without a window, a result replaces the earlier one with the same key, so the "
                 "query must select every expression that it groups by",
-                "SELECT shop, count(*) AS orders FROM input GROUP BY shop",
+                rewrites.TOTALS,
             )
     return tuple(dict.fromkeys(key))
-
-
-def _check_one_row_per_group(select: Ast) -> None:
-    parts = syntax.expressions(select["select_list"])
-    others = [one for one in parts if one["class"] == "WINDOW" or functions.is_unnest(one)]
-    for part in filter(None, [*others, select["qualify"], *select["modifiers"]]):
-        raise Rejection(
-            part,
-            "OVER, UNNEST, DISTINCT, ORDER BY and LIMIT on an aggregation without a window would "
-            "have to retract earlier results; add a window, or query the sink's table",
-            _WITH_WINDOW.format("count(*) AS orders"),
-        )
 
 
 def _check_stays_true(condition: Ast, select: Ast) -> None:
@@ -86,11 +84,10 @@ def _check_stays_true(condition: Ast, select: Ast) -> None:
     )
     if not functions.aggregates(expanded):
         return
-    allowed = _STAYS_TRUE.get(expanded["type"])
-    if (
-        not allowed
-        or syntax.function_name(expanded["left"]) not in allowed
-        or functions.aggregates(expanded["right"])
+    sides = _STAYS_TRUE.get(expanded["type"].removesuffix("OREQUALTO"), {})
+    if not sides or any(
+        functions.aggregates(expanded[side]) and syntax.function_name(expanded[side]) not in allowed
+        for side, allowed in sides.items()
     ):
         raise Rejection(
             condition,

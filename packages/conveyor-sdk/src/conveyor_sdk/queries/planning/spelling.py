@@ -15,7 +15,21 @@ def spell_out(part: Ast) -> Ast:
         part = {**part, "select_list": [_named(item) for item in part["select_list"]]}
     elif name := syntax.function_name(part):
         part = _call(part, name)
-    return {key: syntax.transform(value, spell_out) for key, value in part.items()}
+    part = {key: syntax.transform(value, spell_out) for key, value in part.items()}
+    return _with_own_names(part) if part.get("syntax_type") == "LAMBDA_KEYWORD" else part
+
+
+def _with_own_names(function: Ast) -> Ast:
+    """Rename a lambda's parameters, which would hide a column that is moved into its body."""
+    parameters = {syntax.path(each) for each in scopes.references(function["lhs"])}
+
+    def renamed(part: Ast) -> Ast | None:
+        if syntax.path(part)[:1] not in parameters:
+            return None
+        name, *fields = part["column_names"]
+        return {**part, "column_names": [f"$lambda {name}", *fields]}
+
+    return dict(syntax.transform(function, renamed))
 
 
 def _named(item: Ast) -> Ast:

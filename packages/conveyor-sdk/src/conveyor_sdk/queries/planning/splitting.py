@@ -54,7 +54,7 @@ def _explicit(block: Block, assumed: set[str]) -> Ast:
         return block.without_aliases(tree, assumed)
 
     def in_calls(part: Ast) -> Ast | None:
-        if functions.is_aggregate(part):
+        if functions.is_aggregate(part) or part.get("type") == "GROUPING_FUNCTION":
             return dict(expand(part))
         if part.get("class") != "WINDOW":
             return part if syntax.is_query(part) else None
@@ -71,24 +71,35 @@ def _explicit(block: Block, assumed: set[str]) -> Ast:
     ]
     keys = [expand(_ordinal(block, key)) for key in select["group_expressions"]]
     if select["aggregate_handling"] == "FORCE_AGGREGATES" and not scopes.has_star(items):
-        keys = [
-            each for each in items if not (functions.aggregates(each) or syntax.is_constant(each))
-        ]
+        keys = _all_keys(block, items)
         if keys or functions.aggregates(select):
             sets = [list(range(len(keys)))] if keys else []
             select = {**select, "aggregate_handling": "STANDARD_HANDLING", "group_sets": sets}
-    literals = [key for key in keys if key["class"] == "CONSTANT"]
-    places = [key.get("query_location") for key in literals]
+    literals = {syntax.canonical(key) for key in keys if key["class"] == "CONSTANT"}
     return {
         **_map_keys(select, output),
         "select_list": [
-            _unmistakable(item, []) if item.get("query_location") in places else item
+            _unmistakable(item, []) if syntax.canonical(item) in literals else item
             for item in items
         ],
         "group_expressions": [syntax.aliased(_unmistakable(key, []), "") for key in keys],
         "where_clause": expand(select["where_clause"]),
+        "having": syntax.transform(select["having"], in_calls),
         "qualify": syntax.transform(select["qualify"], in_calls),
     }
+
+
+def _all_keys(block: Block, items: list[Ast]) -> list[Ast]:
+    """Return the keys of GROUP BY ALL: the items that read a column and have no aggregate."""
+    keys = [each for each in items if not (functions.aggregates(each) or syntax.is_constant(each))]
+    for part in syntax.expressions(keys):
+        if part["class"] == "WINDOW" or functions.is_unnest(part):
+            raise Rejection(part, "GROUP BY ALL cannot group by OVER or UNNEST; list the keys")
+    # A constant is no key, and without a key even an input without rows has a result.
+    if keys and not (scopes.references(keys) or any(map(block.qualifier, syntax.walk(keys)))):
+        reason = "this may be a constant or a key; list the keys in GROUP BY, or remove the clause"
+        raise Rejection(keys[0], reason)
+    return keys
 
 
 def _ordinal(block: Block, key: Ast) -> Ast:
@@ -127,11 +138,7 @@ def _flatten(block: Block, rest: Ast) -> tuple[Ast, list[Ast]]:
     extra: dict[str, Ast] = {}
     tables = {source.alias for source in block.sources}
     bare = {syntax.path(each)[0] for each in scopes.references(rest) if not block.qualifier(each)}
-    # A name that is valid without its table is the same column, unless an outer join merged it.
     merged = {name for source in block.sources for name in source.merged}
-    outputs = set(block.columns)
-    grouped = [rest["select_list"], rest["group_expressions"]]
-    bare -= outputs - {syntax.path(each)[0] for each in scopes.references(grouped)}
 
     def column(reference: Ast) -> Ast | None:
         source = block.qualifier(reference)
@@ -144,7 +151,9 @@ def _flatten(block: Block, rest: Ast) -> tuple[Ast, list[Ast]]:
     def outer(reference: Ast) -> Ast | None:
         if source := block.qualifier(reference):
             name = syntax.path(reference)[1]
-            if name in bare and not (source.nullable and merged & {name, UNKNOWN}):
+            # A name that is valid without its table is the same column, unless USING merged it.
+            is_second = name in source.merged and not block.sources[0].nullable
+            if name in bare and not (is_second or (source.nullable and merged & {name, UNKNOWN})):
                 return _unqualified(reference)
         return column(reference)
 
@@ -212,8 +221,8 @@ def _reject_stars(tree: Ast) -> None:
         if part["class"] == "STAR":
             raise Rejection(
                 part,
-                "COLUMNS, REPLACE, RENAME and ORDER BY ALL are not supported in a SELECT that both "
-                "joins and combines rows; move the join to a WITH clause",
+                "COLUMNS, REPLACE, RENAME, ORDER BY ALL and `t.*` as an argument are not supported "
+                "in a SELECT that both joins and combines rows; move the join to a WITH clause",
                 f"WITH joined AS ({rewrites.LOOKUP}) "
                 f"SELECT {rewrites.SLOT} AS slot, max(COLUMNS('cents')) FROM joined GROUP BY slot",
             )

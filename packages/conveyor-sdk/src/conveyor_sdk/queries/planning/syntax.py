@@ -76,12 +76,14 @@ def parse(query: str) -> Ast:
     """Return the tree of one SELECT statement, with positions, or raise `Rejection`."""
     parsed = json.loads(ask(f"SELECT json_serialize_sql({string(query)})")[0][0])
     if parsed["error"] and parsed["error_type"] == "parser":
-        at = {"query_location": int(parsed.get("position", 0))}
+        at = {"query_location": int(parsed["position"])} if "position" in parsed else None
         raise Rejection(at, parsed["error_message"])
     if parsed["error"] or not parsed["statements"]:
         raise Rejection(
             {"query_location": len(query) - len(query.lstrip())},
-            "a query must be one SELECT statement with a fixed set of columns",
+            "a query must be one SELECT statement; instead of PIVOT, use aggregates with FILTER"
+            if "pivot" in query.lower()
+            else "a query must be one SELECT statement",
             "SELECT * FROM input",
         )
     first, *others = parsed["statements"]
@@ -192,9 +194,19 @@ def literal(part: Ast, *kinds: str) -> str | None:
     return None
 
 
+def cast_type(part: Ast) -> str:
+    """Return the lower-case name of the type of a cast, or an empty string."""
+    return str(part["type_expr"].get("type_name", "")).lower() if part["class"] == "CAST" else ""
+
+
+def table_alias(part: Ast) -> str:
+    """Return the lower-case name by which a query refers to a table."""
+    return str(part.get("alias") or part.get("table_name", "")).lower()
+
+
 def is_constant(tree: Ast) -> bool:
     """Return whether an expression reads no column and no table."""
-    variable = ("COLUMN_REF", "STAR", "SUBQUERY", "WINDOW", "POSITIONAL_REFERENCE")
+    variable = ("COLUMN_REF", "STAR", "SUBQUERY", "WINDOW")
     return not any(
         part["class"] in variable or function_name(part) == "count_star"
         for part in expressions(tree)

@@ -5,6 +5,7 @@ DuckDB evaluates the conditions themselves, so a bound may be too wide but never
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
@@ -17,6 +18,8 @@ from conveyor_sdk.queries.planning.syntax import Ast
 _HOUR = 3_600_000_000
 _DAY = 24 * _HOUR
 _OFFSET_MAX = 1_000 * 365 * _DAY
+_UNITS = {"millisecond": 1_000, "second": 10**6, "minute": 60 * 10**6, "hour": _HOUR, "day": _DAY}
+_EPOCHS = {"epoch": 10**6, "epoch_ms": 1_000, "epoch_us": 1}
 
 
 class Bound(NamedTuple):
@@ -31,9 +34,9 @@ class Bound(NamedTuple):
 def time_bound(block: Block, conditions: Iterable[Ast]) -> Bound | None:
     """Return the bound that `conditions` put on the two streams of a block, if any."""
     left, right = (source.table["table_name"] for source in block.streams)
-    shift = 0 if block.graph.time_zone.upper() == "UTC" else 3 * _HOUR
+    shift = 0 if clocks.is_utc(block.graph.time_zone) else 3 * _HOUR
     leads: dict[tuple[Clock, Clock], list[int]] = defaultdict(list)
-    for less, greater in _inequalities(conditions):
+    for less, greater in (one for pair in _inequalities(conditions) for one in _as_times(*pair)):
         # The sum of all terms is at least zero.
         terms = [*_terms(less, -1), *_terms(greater, 1)]
         times = [(sign, block.clock(part)) for sign, part in terms if not syntax.is_constant(part)]
@@ -62,6 +65,45 @@ def _inequalities(conditions: Iterable[Ast]) -> Iterator[tuple[Ast, Ast]]:
             yield part["left"], part["right"]
         if kind in ("GREATERTHAN", "EQUAL"):
             yield part["right"], part["left"]
+
+
+def _as_times(less: Ast, greater: Ast) -> Iterator[tuple[Ast, Ast]]:
+    """Restate a limit on a number of units, such as `date_diff(...) < 5`, with an interval."""
+    for sign, measured, limit in ((1, less, greater), (-1, greater, less)):
+        field = clocks.extracted(measured)
+        absolute = field[1] if field and field[0] == "abs" and sign > 0 else None
+        duration, count = _duration(absolute or measured), _integer(limit)
+        if duration and count is not None:
+            unit, *times = duration
+            # The number may be rounded, by less than one unit.
+            length = syntax.expression(f"INTERVAL '{(sign * count + 1) * unit} microseconds'")
+            for direction in (1, -1) if absolute else (sign,):
+                start, end = times[::direction]
+                yield syntax.expression("b - a", a=start, b=end), length
+            return
+    yield less, greater
+
+
+def _duration(part: Ast) -> tuple[int, Ast, Ast] | None:
+    """Return the unit in microseconds, the start and the end of a number that measures time."""
+    name = syntax.function_name(part)
+    match name, syntax.arguments(part) if name else [], clocks.extracted(part):
+        case "date_diff" | "datediff" | "date_sub" | "datesub", [text, start, end], _:
+            unit = _UNITS.get((syntax.literal(text, "STRING") or "").lower().removesuffix("s"))
+            return (unit, start, end) if unit else None
+        case "-", [end, start], _:
+            first, last = clocks.extracted(start), clocks.extracted(end)
+            if first and last and first[0] == last[0] == "epoch":
+                return _UNITS["second"], first[1], last[1]
+        case _, _, (field, span) if field in _EPOCHS and syntax.function_name(span) == "-":
+            if len(times := syntax.arguments(span)) == 2:
+                return _EPOCHS[field], times[1], times[0]
+    return None
+
+
+def _integer(part: Ast) -> int | None:
+    text = syntax.literal(part, "INTEGER") or ""
+    return int(text) if re.fullmatch(r"-?\d{1,18}", text) else None
 
 
 def _terms(part: Ast, sign: int) -> Iterator[tuple[int, Ast]]:

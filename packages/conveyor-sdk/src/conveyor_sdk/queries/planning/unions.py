@@ -61,4 +61,8 @@ def _admit(query: Ast, planned: list[Relation | None]) -> list[Relation]:
         if kind == "UNION" and starred and UNKNOWN in branch.columns:
             reason = "the order of a stream's columns can change; list them, or add BY NAME"
             raise Rejection(child, reason, rewrites.UNION)
+        both = (planned[0] or branch).columns, branch.columns
+        if kind == "UNION" and UNKNOWN not in both[0] + both[1] and len(both[0]) != len(both[1]):
+            reason = "the first branch has another number of columns; match them, or add BY NAME"
+            raise Rejection(child, reason, rewrites.UNION)
     return list(filter(None, planned))

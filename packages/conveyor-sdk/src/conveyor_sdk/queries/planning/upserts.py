@@ -27,6 +27,12 @@ def plan_over_upserts(block: Block) -> Relation:
     """Add the node for a SELECT that keeps the key and filters by nothing else."""
     select, source = block.select, block.streams[0]
     multiplies = any(map(functions.is_unnest, syntax.expressions(select)))
+    if len(block.sources) > len(block.streams):
+        raise Rejection(
+            select["from_table"],
+            "a join after an aggregate without a window could have to retract results; join first",
+            "SELECT shop, region, count(*) FROM input JOIN shops USING (shop) GROUP BY ALL",
+        )
     if len(block.sources) > 1 or multiplies or windows.combines_rows(select):
         raise _retraction(select["from_table"])
     assert source.relation is not None
@@ -46,7 +52,7 @@ def plan_over_upserts(block: Block) -> Relation:
     for name in key:
         if name not in kept:
             reason = f"the results are upserts by {name}; add that column to the select list"
-            raise Rejection(select, reason, "SELECT shop, sum(cents) FROM input GROUP BY shop")
+            raise Rejection(select, reason, rewrites.TOTALS)
     result = scopes.rowwise(block.graph, select)
     result.upsert_key = tuple(kept[name] for name in key)
     return result

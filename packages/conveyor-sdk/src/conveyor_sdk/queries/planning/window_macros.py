@@ -16,10 +16,7 @@ _PARAMETERS = {
     "sliding": ("source", "time_column", "size", "step"),
     "sessions": ("source", "time_column", "gap", "session_key"),
 }
-_EXAMPLES = {
-    "sliding": rewrites.SLIDING,
-    "sessions": "SELECT * FROM sessions(input, seen, INTERVAL '30 minutes', user_id)",
-}
+_EXAMPLES = {"sliding": rewrites.SLIDING, "sessions": rewrites.SESSIONS}
 
 
 def plan_macro(graph: Graph, call: Ast, source: Relation) -> Relation:
@@ -91,7 +88,7 @@ def _sessions(graph: Graph, source: Relation, clock: Clock, gap: int, key: Ast) 
     for part in syntax.expressions(key):
         if part["class"] in ("WINDOW", "STAR", "COLLATE"):
             reason = "the key of a session cannot use OVER, * or COLLATE"
-            raise Rejection(part, reason, _EXAMPLES["sessions"])
+            raise Rejection(part, reason, rewrites.SESSIONS)
     parts = syntax.arguments(key) if syntax.function_name(key) == "row" else [key]
     keys = [syntax.aliased(part, f"$key{place}") for place, part in enumerate(parts)]
     time = syntax.column(clock.time.column)

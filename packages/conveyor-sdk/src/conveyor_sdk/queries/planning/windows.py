@@ -7,17 +7,15 @@ follows event time and is determined by a key of each of them.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from conveyor_sdk.queries.plan import Windowed
-from conveyor_sdk.queries.planning import functions, rewrites, scopes, syntax
+from conveyor_sdk.queries.planning import functions, labels, mistakes, rewrites, scopes, syntax
 from conveyor_sdk.queries.planning.graph import UNKNOWN, Clock, Relation
 from conveyor_sdk.queries.planning.partials import decompose
 from conveyor_sdk.queries.planning.running import plan_running
 from conveyor_sdk.queries.planning.scopes import Block
 from conveyor_sdk.queries.planning.syntax import Ast, Rejection
-
-_BUCKET = "a bucket of event time"
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +24,10 @@ class _Combination:
 
     keys: list[Ast]
     rejection: Rejection
+
+    def with_implied(self) -> _Combination:
+        """Add the times that its keys determine without being times themselves."""
+        return replace(self, keys=[*self.keys, *labels.implied_times(self.keys)])
 
     def determines(self, time: Ast) -> bool:
         """Return whether rows with equal keys are equal in `time`, which reads one column."""
@@ -49,7 +51,12 @@ def plan_combination(block: Block) -> Relation:
     graph, select = block.graph, block.select
     grouping = [_grouping(block)] if is_grouped(select) else []
     others = list(_others(block))
+    if grouping:
+        mistakes.check_grouped(select)
     found = _window(block, grouping + others)
+    if found is None:
+        grouping, others = ([each.with_implied() for each in some] for some in (grouping, others))
+        found = _window(block, grouping + others)
     if found is None:
         if others:
             lacking = (each for each in others + grouping if not _window(block, [each]))
@@ -99,9 +106,9 @@ def _bare(block: Block, part: Ast) -> Ast:
 def _selected(block: Block) -> list[Ast]:
     """Return the expressions of the output columns, including an event time within a star."""
     values = [output.item for output in block.outputs if output.name != UNKNOWN]
-    for column in block.graph.event_times.values():
+    for column in block.graph.declared_times.values():
         whole = all(not output.item.get("expr") for output in block.outputs if output.source)
-        values += [each.item for each in block.candidates(column.lower()) if whole]
+        values += [each.item for each in block.candidates(column) if whole]
     return [_bare(block, value) for value in values]
 
 
@@ -115,28 +122,41 @@ def _grouping(block: Block) -> _Combination:
         common = _selected(block)
     rejection = Rejection(
         (keys or select["select_list"])[0],
-        f"these groups are never complete; add {_BUCKET} to every grouping set",
+        f"these groups are never complete; add {block.graph.bucket_advice()} to every grouping set",
         rewrites.ROLLUP if len(select["group_sets"]) > 1 else rewrites.GROUPED,
     )
     return _Combination(common, rejection)
 
 
 def _others(block: Block) -> Iterator[_Combination]:
+    bucket = block.graph.bucket_advice()
     for call in functions.window_functions(block.select):
         reason = (
             f"{call['function_name']}() OVER would keep rows forever, and later rows could change "
-            f"its result; add {_BUCKET} to PARTITION BY, the same one throughout the SELECT"
+            f"its result; add {bucket} to PARTITION BY, the same one throughout the SELECT"
         )
-        rewrite = rewrites.ABOVE_AVERAGE if call["type"] == "WINDOW_AGGREGATE" else rewrites.TOP
-        yield _Combination(call["partitions"], Rejection(call, reason, rewrite))
+        yield _Combination(call["partitions"], Rejection(call, reason, _rewrite(block, call)))
     for modifier in block.select["modifiers"]:
         if modifier["type"] == "DISTINCT_MODIFIER":
             targets = modifier["distinct_on_targets"]
             at = (targets or block.select["select_list"])[0]
-            reason = f"DISTINCT would keep every value forever; add {_BUCKET} to its columns"
-            yield _Combination(
-                targets or _selected(block), Rejection(at, reason, rewrites.DISTINCT)
+            reason = (
+                f"DISTINCT would keep every value forever; add {bucket} to its columns, "
+                "or use GROUP BY, which emits upserts"
             )
+            rewrite = rewrites.DEDUPLICATED if targets else rewrites.DISTINCT
+            yield _Combination(targets or _selected(block), Rejection(at, reason, rewrite))
+
+
+def _rewrite(block: Block, call: Ast) -> str:
+    """Return the example that is closest to the purpose of a call with OVER."""
+    name = call["function_name"].lower()
+    if name in ("lag", "lead"):
+        return rewrites.PREVIOUS
+    if call["type"] == "WINDOW_AGGREGATE":
+        return rewrites.SLIDING if call["start_expr"] else rewrites.ABOVE_AVERAGE
+    keeps_one = (block.select["qualify"] or {}).get("type") == "COMPARE_EQUAL"
+    return rewrites.DEDUPLICATED if keeps_one and name == "row_number" else rewrites.TOP
 
 
 def _check(select: Ast) -> str:
