@@ -88,11 +88,14 @@ class Project:
         assert all([run.crashes, run.filtered, run.dead_letters, *run.written_to.values()])
         wait_for(lambda: "Completed" in self.log())
         counts = (
-            f"{run.records_read} read, {len(run.written)} written, {run.filtered} filtered, "
+            f"{run.records_read} read, {len(run.written)} written, "
+            r"(\d+) filtered, (\d+) consumed by stateful stages, "
             f"{len(run.dead_letters)} dead letters"
         )
         print("predicted:", counts)
-        wait_for(lambda: counts in self.log())
+        wait_for(
+            lambda: run.filtered in [int(a) + int(b) for a, b in re.findall(counts, self.log())]
+        )
         for sink, values in run.written_to.items():
             written = map(json.loads, re.findall(f"{sink}>(.*)", self.log()))
             assert sorted(written, key=str) == sorted(values, key=str)

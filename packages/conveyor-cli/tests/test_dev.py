@@ -85,3 +85,13 @@ def test_an_error_is_shown_until_it_is_overcome(capsys: pytest.CaptureFixture[st
     assert "; sales: no such table" in said(put_off=3)
     assert "earlier error in sales: no such table" in said(dead_lettered=1)
     assert "no such table" not in said(records_out=7)
+
+
+def test_rows_are_read_once_and_state_is_not_a_filter(capsys: pytest.CaptureFixture[str]) -> None:
+    status = PipelineStatusResponse(summary={"phase": "Running"})
+    status.stages.add(kind="Source", total=StageCounters(records_in=10, records_out=20))
+    status.stages.add(kind="Transform", total=StageCounters(filtered=3))
+    status.stages.add(kind="Transform", total=StageCounters(filtered=10, consumed=10))
+    with Screen() as screen:
+        screen.show([status])
+    assert "10 read, 0 written, 3 filtered, 10 consumed" in capsys.readouterr().out

@@ -414,3 +414,12 @@ def test_a_stage_without_instances_has_the_routers_reason(said: str, cause: str)
     assert found.sentence.startswith(f"stage read cannot run: {cause}")
     assert found.sentence.endswith(said[-4:])
     assert found.blocks
+
+
+def test_a_stateful_stage_without_output_is_not_called_a_filter() -> None:
+    status = status_of(rate=120.0)
+    stage = status.stages[1]
+    stage.recent.window_ms, stage.recent.filtered = 30_000, 500
+    assert "parse filtered out all 500 records" in explain(status).evidence[1]
+    stage.total.consumed = 500
+    assert "parse keeps state, and has emitted no result" in explain(status).evidence[1]

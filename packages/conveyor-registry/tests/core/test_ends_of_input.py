@@ -138,3 +138,18 @@ def test_only_sources_that_lead_to_a_stage_count(world):
     world.finish("0", stage="hours")
     world.settle()
     assert world.phase()[0] is RUNNING
+
+
+@pytest.mark.parametrize(("takes_ticks", "bounded"), [(True, False), (True, True), (False, False)])
+def test_ticks_need_an_unbounded_source_and_a_service_that_takes_them(world, takes_ticks, bounded):
+    """An older sidecar would take a tick partition for the end of input."""
+    world.pipeline()
+    world.sidecar("a", "source:src", "sink:out", bounded=bounded)
+    mid = {"service_id": "b/mid", "service_name": "mid", "service_type": "Transform"}
+    services = [{**mid, "endpoint": "b:1", "bounded": True, "takes_ticks": takes_ticks}]
+    world.raft.apply(
+        RouterCommand.RegisterSidecar(sidecar_id="b", endpoint="b:9", services=services)
+    )
+    world.settle()
+    ticks = {"conveyor.ticks-0": "b"} if takes_ticks and not bounded else {}
+    assert world.readers("mid") == {"0": "", **ticks}

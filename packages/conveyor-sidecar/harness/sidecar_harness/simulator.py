@@ -36,6 +36,7 @@ from sidecar_harness.router import Router
 from sidecar_harness.scenario import Scenario, scenario
 from sidecar_harness.sidecar import SimSidecar
 from sidecar_harness.table_sources import TableLedger, TableStream
+from sidecar_harness.windows import WINDOW_SEEDS, WindowCluster
 from sidecar_harness.world import World
 
 HEALING_MS = 120_000
@@ -80,6 +81,8 @@ def run(seed: int, tell: bool = False) -> Outcome:
     ledger = TableLedger(plan) if plan.tables else Ledger(plan)
     try:
         _live(plan, world, ledger)
+        if seed in WINDOW_SEEDS:
+            WindowCluster(World(seed, tell)).run()
         problem = ""
     except Broken as broken:
         problem = str(broken)

@@ -174,18 +174,26 @@ def _line(status: wire.PipelineStatusResponse) -> str:
 def _numbers(status: wire.PipelineStatusResponse) -> str:
     read, written, filtered, dead = map(count, counts(status))
     letters = "dead letter" if dead == "1" else "dead letters"
-    numbers = f"{read} read, {written} written, {filtered} filtered, {dead} {letters}"
+    numbers = f"{read} read, {written} written, {filtered} filtered, "
+    if absorbed := consumed(status):
+        numbers += f"{count(absorbed)} consumed by stateful stages, "
+    numbers += f"{dead} {letters}"
     if status.dead_letters_kept:
         command = dead_letters_command(status.pipeline)
         numbers += f" (`{command}` shows {count(status.dead_letters_kept)})"
     return numbers
 
 
+def consumed(status: wire.PipelineStatusResponse) -> int:
+    """Return how many inputs of stateful stages had no output of their own."""
+    return sum(stage.total.consumed for stage in status.stages)
+
+
 def counts(status: wire.PipelineStatusResponse) -> tuple[int, int, int, int]:
     """Return how many records were read, written, filtered and dead-lettered."""
-    read = sum(stage.total.records_out for stage in status.stages if stage.kind == "Source")
+    read = sum(stage.total.records_in for stage in status.stages if stage.kind == "Source")
     written = sum(stage.total.records_out for stage in status.stages if stage.kind == "Sink")
-    filtered = sum(stage.total.filtered for stage in status.stages)
+    filtered = sum(stage.total.filtered - stage.total.consumed for stage in status.stages)
     return read, written, filtered, sum(stage.total.dead_lettered for stage in status.stages)
 
 

@@ -9,7 +9,7 @@ from typing import Literal
 
 import click
 
-from conveyor_cli.dev.screen import Screen, counts
+from conveyor_cli.dev.screen import Screen, consumed, counts
 from conveyor_grpc.process import configure_logging
 from conveyor_grpc.wire import admin_pb2 as wire
 
@@ -52,6 +52,6 @@ class StructuredLog(Screen):
 
     def _say_status(self, status: wire.PipelineStatusResponse, text: str) -> None:
         names = ("read", "written", "filtered", "dead_letters")
-        figures = dict(zip(names, counts(status), strict=True))
+        figures = dict(zip(names, counts(status), strict=True), consumed=consumed(status))
         about = {"pipeline": status.pipeline, "phase": status.summary.phase}
         self.event(logging.INFO, "pipeline", text, **about, **figures)

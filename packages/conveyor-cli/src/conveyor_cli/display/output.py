@@ -66,7 +66,9 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> PlainTabl
     )
 
 
-_OCCASIONAL = frozenset({"DROPPED", "SENT", "REASON", "PROBLEM", "WATERMARK", "LAST ERROR"})
+_OCCASIONAL = frozenset(
+    {"CONSUMED", "DROPPED", "SENT", "REASON", "PROBLEM", "WATERMARK", "LAST ERROR"}
+)
 
 
 _NUMERIC = frozenset(
@@ -76,6 +78,7 @@ _NUMERIC = frozenset(
             "OUT",
             "READ",
             "FILTERED",
+            "CONSUMED",
             "RETRIED",
             "DEAD",
             "DROPPED",

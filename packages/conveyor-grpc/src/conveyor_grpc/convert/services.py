@@ -128,6 +128,7 @@ def offer_of(
         problem=description.problem[:1_024],
         database_problem=description.database_problem[:1_024],
         uses_local_paths=description.uses_local_paths,
+        takes_ticks=description.takes_ticks,
         push=description.push,
         concurrency_max=description.concurrency_max,
         batch_records_max=description.batch_records_max,
@@ -190,6 +191,7 @@ def description_message(record: ServiceRecord) -> info_pb2.ServiceDescription:
         problem=record.problem,
         database_problem=record.database_problem,
         uses_local_paths=record.uses_local_paths,
+        takes_ticks=record.takes_ticks,
         push=record.push,
     )
     if record.call_timeout_ms:

@@ -880,6 +880,7 @@ class StageCounters(_message.Message):
     POLICIES_FIELD_NUMBER: _builtins.int
     BUSY_MS_FIELD_NUMBER: _builtins.int
     SETTLED_FIELD_NUMBER: _builtins.int
+    CONSUMED_FIELD_NUMBER: _builtins.int
     pipeline: _builtins.str
     stage: _builtins.str
     records_in: _builtins.int
@@ -938,6 +939,8 @@ class StageCounters(_message.Message):
     """Time in calls, weighted by the share of the service's handlers in use. Unset before 0.3.0."""
     settled: _builtins.int
     """Received records whose outcome is known."""
+    consumed: _builtins.int
+    """Those of `filtered` that a stateful transform may have added to its state. 0 before 0.3.0."""
     @_builtins.property
     def released(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """For a source, the draining partitions that have no records left here. For other stages, the
@@ -995,10 +998,11 @@ class StageCounters(_message.Message):
         policies: _abc.Iterable[_policy_report_pb2.PolicyReport] | None = ...,
         busy_ms: _builtins.int | None = ...,
         settled: _builtins.int = ...,
+        consumed: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_backlog", b"_backlog", "_busy_ms", b"_busy_ms", "backlog", b"backlog", "busy_ms", b"busy_ms", "trial", b"trial", "watermark", b"watermark"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backlog", b"_backlog", "_busy_ms", b"_busy_ms", "backlog", b"backlog", "busy_ms", b"busy_ms", "bytes_in", b"bytes_in", "bytes_out", b"bytes_out", "calls", b"calls", "calls_failed", b"calls_failed", "calls_open", b"calls_open", "credit_wait_ms", b"credit_wait_ms", "cut_wait_ms", b"cut_wait_ms", "dead_lettered", b"dead_lettered", "deserted", b"deserted", "dropped", b"dropped", "duplicates", b"duplicates", "filtered", b"filtered", "last_error", b"last_error", "latency", b"latency", "letters_refused", b"letters_refused", "oldest_call_ms", b"oldest_call_ms", "oldest_open_ms", b"oldest_open_ms", "open_bytes", b"open_bytes", "open_records", b"open_records", "pipeline", b"pipeline", "policies", b"policies", "put_off", b"put_off", "records_in", b"records_in", "records_out", b"records_out", "released", b"released", "retried", b"retried", "settled", b"settled", "stage", b"stage", "stalled_ms", b"stalled_ms", "trial", b"trial", "uncommitted", b"uncommitted", "unread", b"unread", "watermark", b"watermark"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backlog", b"_backlog", "_busy_ms", b"_busy_ms", "backlog", b"backlog", "busy_ms", b"busy_ms", "bytes_in", b"bytes_in", "bytes_out", b"bytes_out", "calls", b"calls", "calls_failed", b"calls_failed", "calls_open", b"calls_open", "consumed", b"consumed", "credit_wait_ms", b"credit_wait_ms", "cut_wait_ms", b"cut_wait_ms", "dead_lettered", b"dead_lettered", "deserted", b"deserted", "dropped", b"dropped", "duplicates", b"duplicates", "filtered", b"filtered", "last_error", b"last_error", "latency", b"latency", "letters_refused", b"letters_refused", "oldest_call_ms", b"oldest_call_ms", "oldest_open_ms", b"oldest_open_ms", "open_bytes", b"open_bytes", "open_records", b"open_records", "pipeline", b"pipeline", "policies", b"policies", "put_off", b"put_off", "records_in", b"records_in", "records_out", b"records_out", "released", b"released", "retried", b"retried", "settled", b"settled", "stage", b"stage", "stalled_ms", b"stalled_ms", "trial", b"trial", "uncommitted", b"uncommitted", "unread", b"unread", "watermark", b"watermark"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__backlog: _TypeAlias = _typing.Literal["backlog"]  # noqa: Y015
     _WhichOneofArgType__backlog: _TypeAlias = _typing.Literal["_backlog", b"_backlog"]  # noqa: Y015

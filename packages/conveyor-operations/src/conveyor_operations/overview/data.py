@@ -237,6 +237,7 @@ def _stage_data(stage: wire.StageStatus) -> Data:
         "records_in": total.records_in,
         "records_out": total.records_out,
         "filtered": total.filtered,
+        "consumed": total.consumed,
         "dead_lettered": total.dead_lettered,
         "retried": total.retried,
         "dropped": total.dropped,

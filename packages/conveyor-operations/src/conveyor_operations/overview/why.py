@@ -702,8 +702,7 @@ def _flowing(status: PipelineStatusResponse) -> Explanation:
     else:
         evidence = (f"the rate of {names} is not known yet",)
     evidence += tuple(
-        f"stage {stage.stage} filtered out all {count(stage.recent.filtered)} records of the last "
-        f"{age(stage.recent.window_ms / 1_000)}"
+        _without_output(stage)
         for stage in status.stages
         if stage.recent.filtered >= ALL_RECORDS_MIN and not stage.recent.records_out
     )
@@ -729,3 +728,11 @@ def _not_delivered(status: PipelineStatusResponse) -> tuple[str, ...]:
         kept = stored_dead_letters(status.dead_letters_kept)
         evidence = (*evidence, f"{kept}; `{dead_letters_command(status.pipeline)}` shows them")
     return evidence
+
+
+def _without_output(stage: StageStatus) -> str:
+    recent = stage.recent
+    records = f"{count(recent.filtered)} records of the last {age(recent.window_ms / 1_000)}"
+    if stage.total.consumed:
+        return f"stage {stage.stage} keeps state, and has emitted no result for the {records}"
+    return f"stage {stage.stage} filtered out all {records}"

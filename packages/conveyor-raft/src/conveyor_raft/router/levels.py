@@ -33,6 +33,7 @@ CONNECTOR_TRAITS = (
     "problem",
     "database_problem",
     "uses_local_paths",
+    "takes_ticks",
 )
 """Those traits, as fields of `ServiceOffer` and `ServiceRecord`."""
 

@@ -123,6 +123,7 @@ class ServiceOffer(Part):
     problem: Reason = ""
     database_problem: Reason = ""
     uses_local_paths: bool = False
+    takes_ticks: bool = False
     push: bool = False
     concurrency_max: Count = 0
     batch_records_max: Count = 0

@@ -121,6 +121,7 @@ class ServiceRecord:
     database_problem: str = ""
     """For connectors, why the service has not reached its database."""
     uses_local_paths: bool = False
+    takes_ticks: bool = False
     push: bool = False
     """For sources, whether records are pushed to the sidecar instead of read from partitions."""
     concurrency_max: int = 0

@@ -75,6 +75,7 @@ def record_of(
         problem=offer.problem,
         database_problem=offer.database_problem,
         uses_local_paths=offer.uses_local_paths,
+        takes_ticks=offer.takes_ticks,
         push=offer.push,
         concurrency_max=offer.concurrency_max,
         batch_records_max=offer.batch_records_max,

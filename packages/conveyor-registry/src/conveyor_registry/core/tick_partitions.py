@@ -1,8 +1,8 @@
-"""Tick partitions, with which a windowed stage emits results while its sources are idle.
+"""Tick partitions, with which a windowed stage emits results while no records arrive.
 
 A tick partition has an owner, a term and a position like a source partition, but never finishes.
-Each instance of a transform that accepts tables and handles the end of input gets one if an
-upstream source is unbounded. Sidecars that predate ticks register no service that accepts tables.
+Each instance of a transform that takes ticks and handles the end of input gets one if an upstream
+source is unbounded. Sidecars that predate ticks register no service that takes them.
 The partition of an instance that disappears moves to another one, which repeats its last tick.
 """
 
@@ -42,7 +42,7 @@ def tick_commands(
             for index, one in placement[stage.id].items()
             if one.service.bounded
             and (record := state.services.get(one.service_id)) is not None
-            and record.accepts_tables
+            and record.takes_ticks
         }
         if not able:
             continue

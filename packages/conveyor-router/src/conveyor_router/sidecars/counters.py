@@ -53,6 +53,7 @@ _SUMMED = (
     "records_in",
     "records_out",
     "filtered",
+    "consumed",
     "dead_lettered",
     "retried",
     "dropped",

@@ -285,9 +285,9 @@ class ServiceDescription(_message.Message):
     accepts_tables: _builtins.bool
     """Transforms and sinks only: the service accepts tables as well as single records."""
     takes_ticks: _builtins.bool
-    """Only with `hears_of_end` and `accepts_tables`: while its unbounded sources are idle, the
-    transform receives a record of type conveyor.tick without a payload whenever its watermark has
-    advanced, and once when it starts. That record is repeated for as long as it produces output.
+    """Only with `hears_of_end` and an unbounded source: the transform receives a record of type
+    conveyor.tick without a payload when it starts, and after half a second without calls if its
+    watermark has advanced or it has produced output. A tick that produces output is repeated.
     """
     advances_when_idle: _builtins.bool
     """Only with `takes_ticks`: the watermark also advances while all sources are live but silent."""

@@ -91,3 +91,33 @@ async def test_a_clock_ticks_regularly_and_goes_on_where_it_is(
         _, offset = await anext(clock(f"{every}ms").open("0", ahead, context))
         assert offset % every == 0
         assert ahead <= offset < ahead + every
+
+
+@pytest.mark.parametrize("has_end", [False, True])
+def test_a_flush_skips_windows_without_output_and_is_the_default_at_the_end(has_end: bool) -> None:
+    @transform
+    def per_minute(one: Record[dict[str, int]], state: State) -> None:
+        state.window(tumbling("1m"), key="all").value = 1
+
+    @per_minute.at_flush
+    def every_third(state: State) -> Iterator[int]:
+        for window in state.windows(tumbling("1m")).closed(most=1):
+            if window.start.minute % 3 == 0:
+                yield window.start.minute
+
+    if has_end:
+        per_minute.at_end(lambda state: -1)
+    with pytest.raises(DefinitionError, match="already has an at_flush function"):
+        per_minute.at_tick(every_third)
+    minutes = [*map(record, (1, 2, 3, 6)), record(6, TICK)]
+    done = run_pipeline(source_of(minutes), per_minute, batch=1, max_out_of_orderness=0)
+    assert done.written == [3, -1 if has_end else 6]
+
+
+@pytest.mark.parametrize("decorator", ["at_flush", "at_tick", "at_end"])
+def test_only_a_flush_asks_for_the_ticks_of_the_sidecar(decorator: str, tmp_path: Any) -> None:
+    @transform(database=SqliteDatabase(tmp_path / "state.sqlite"))
+    def count(value: int, state: State) -> None: ...
+
+    getattr(count, decorator)(lambda state: None)
+    assert asyncio.run(count.describe()).takes_ticks == (decorator == "at_flush")

@@ -163,9 +163,10 @@ def _stage(pipeline: str, stage: str, counters: StageCounters) -> wire.StageCoun
     return wire.StageCounters(
         pipeline=pipeline,
         stage=stage,
-        records_in=counters.read + counters.received,
+        records_in=counters.read + counters.received - counters.ticks,
         records_out=counters.written + counters.emitted,
         filtered=counters.filtered + counters.unrouted,
+        consumed=counters.consumed,
         dead_lettered=counters.dead,
         dropped=counters.dropped,
         retried=counters.retried,

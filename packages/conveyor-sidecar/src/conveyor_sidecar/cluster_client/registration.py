@@ -280,6 +280,7 @@ def description(service: DescribedService) -> info_pb2.ServiceDescription:
         config_digest=service.config_digest,
         problem=service.problem,
         uses_local_paths=service.uses_local_paths,
+        takes_ticks=service.takes_ticks,
     )
     if service.call_timeout_ms:
         message.call_timeout.FromMilliseconds(service.call_timeout_ms)

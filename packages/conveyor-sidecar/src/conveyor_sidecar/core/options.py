@@ -50,6 +50,7 @@ class EngineOptions:
         watermark_interval_ms: The minimum interval between watermark rounds.
         watermark_handover_ms: How long a partition that has moved away still holds the watermark
             back.
+        tick_delay_ms: How long an instance has no call before a tick delivers its watermark.
         given_up_ms: The maximum time that a record stays on an edge that has given up on its
             consumer.
         call_grace_ms: How long after its deadline a call is cancelled.
@@ -82,6 +83,7 @@ class EngineOptions:
     dead_letter_retry_ms: int = 1_000
     watermark_interval_ms: int = 200
     watermark_handover_ms: int = 10_000
+    tick_delay_ms: int = 500
     given_up_ms: int = 1_000
     call_grace_ms: int = 250
     first_call_records: int = 1

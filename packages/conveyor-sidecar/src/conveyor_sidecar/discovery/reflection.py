@@ -89,6 +89,7 @@ class DescribedService:
     config_digest: str = ""
     problem: str = ""
     uses_local_paths: bool = False
+    takes_ticks: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -273,6 +274,7 @@ def _service(endpoint: str, item: info_pb2.ServiceDescription) -> DescribedServi
         config_digest=item.config_digest,
         problem=item.problem[:_PROBLEM_CHARACTERS_MAX],
         uses_local_paths=item.uses_local_paths,
+        takes_ticks=item.takes_ticks,
     )
 
 

@@ -149,8 +149,8 @@ async def _check_description(target: Target) -> str:
     except ValueError as error:
         detail = f"the routers would reject the description: {to_control_error(error)}"
         raise Violation(detail, "see ServiceDescription in info.proto for the limits") from None
-    if described.takes_ticks and not (described.hears_of_end and described.accepts_tables):
-        raise Tolerated("takes_ticks has no effect", "also declare hears_of_end and accepts_tables")
+    if described.takes_ticks and not described.hears_of_end:
+        raise Tolerated("takes_ticks has no effect", "also declare hears_of_end")
     if described.hears_early and described.stable_offsets:
         raise Tolerated("hears_early has no effect with stable_offsets", "declare one of them")
     declared = [field.name for field, value in described.ListFields() if value is True]

@@ -1,4 +1,4 @@
-"""Ticks close the windows of a source that is live and silent, and of no other source."""
+"""Ticks deliver the watermark after a burst, and advance it only for a live, silent source."""
 
 from dataclasses import replace
 
@@ -20,6 +20,8 @@ from conveyor_sidecar.core.events import (
 from conveyor_sidecar.core.messages import Done, LaneMessage
 from conveyor_sidecar.core.table import SourcePartition, WatermarkPolicy
 from sidecar_harness.harness import Harness, outputs_of
+from sidecar_harness.windows import WindowCluster
+from sidecar_harness.world import World
 
 S = 1_000_000
 NOW = 1_000 * S
@@ -129,3 +131,32 @@ def test_a_new_owner_delivers_the_last_tick_before_the_end_of_input() -> None:
     assert list(call.frame.offsets) == [78]
     bench.do(CallFinished(call.call_id, NOTHING))
     assert bench.one(CallService).frame.origins[0].partition == "0"
+
+
+def test_one_tick_follows_a_burst_long_before_the_source_is_idle() -> None:
+    bench = after_one_record()
+    assert [one for one in watermarks(bench, 2) if one] == [NOW - S]
+    assert watermarks(bench, 3) == []
+
+
+def test_steady_records_need_no_ticks() -> None:
+    bench = after_one_record()
+    watermarks(bench, 2)
+    for second in range(1, 30):
+        bench.read("a", event_time_us=NOW + second * S)
+        bench.do(Tick(), after_ms=700 * (second % 2))  # A slow call is not a pause.
+        (call,) = bench.calls
+        bench.calls.clear()
+        bench.do(CallFinished(call.call_id, NOTHING))
+        bench.do(Tick(), after_ms=400)
+    assert watermarks(bench, 1) == [NOW + 28 * S]
+    counters = bench.engine.statistics().stages["p", "t"]
+    assert (counters.received - counters.ticks, counters.filtered, counters.consumed) == (30,) * 3
+
+
+@pytest.mark.parametrize(
+    "seed",
+    [0, 27, 122, 178, *(pytest.param(one, marks=pytest.mark.long) for one in range(200, 400))],
+)
+def test_chained_windows_follow_each_burst_and_no_crash_makes_them_late(seed: int) -> None:
+    WindowCluster(World(seed)).run()

@@ -12,6 +12,7 @@ timeout they are tried one by one, so that a slow record does not hold up the ot
 At the end of input, the `at_end` function emits the remaining results (`end_handler.py`). The
 sidecar signals that with a special record (`carrier/end_of_input.py`), which is deduplicated like
 any other. Ticks of a `clock` go to the `at_tick` function instead of the handler, if there is one.
+An `at_flush` function serves as both, and also gets the sidecar's own ticks.
 """
 
 from __future__ import annotations
@@ -97,6 +98,7 @@ class DatabaseTransform(DatabaseService, Transform):
         self.use(database)
         self._at_end: EndHandler | None = None
         self._at_tick: StateFunction | None = None
+        self._has_own_end = False
         self._given_out: dict[str, dict[str, int]] = {}
         """By stage and state name, the time up to which windows have been emitted."""
         self._knowledge: dict[str, StageKnowledge] = {}
@@ -126,13 +128,14 @@ class DatabaseTransform(DatabaseService, Transform):
             DefinitionError: The function's signature is not supported, or one is already
                 registered.
         """
-        if self._at_end is not None:
+        if self._has_own_end:
             raise self.refused("it already has an at_end function")
         offered = (*self.offered, *self.config_parameter(function))
         try:
             self._at_end = EndHandler(self._emitting(function), offered)
         except ValueError as error:
             raise self.refused(str(error)) from error
+        self._has_own_end = True
         return function
 
     def at_tick(self, function: F) -> F:
@@ -146,14 +149,36 @@ class DatabaseTransform(DatabaseService, Transform):
             DefinitionError: The function's signature is not supported, or one is already
                 registered.
         """
+        self._on_ticks(function, "at_tick")
+        return function
+
+    def at_flush(self, function: F) -> F:
+        """Register a function that emits closed windows when records stop arriving.
+
+        It runs about half a second after the last record if the watermark has advanced, and again
+        for as long as it has outputs, so it must emit only what it removes from the state. While
+        records arrive it does not run, and the handler must call it.
+
+        The function has the same signature as for `at_end`. It also runs on each tick of a `clock`
+        and, unless the transform has an `at_end` function, at the end of input.
+
+        Raises:
+            DefinitionError: The function's signature is not supported, or the transform already has
+                an `at_flush` or `at_tick` function.
+        """
+        given = self._on_ticks(function, "at_flush").given
+        self._at_end = self._at_end or EndHandler(self._emitting(function), given)
+        return function
+
+    def _on_ticks(self, function: Callable[..., Any], decorator: str) -> StateFunction:
         if self._at_tick is not None:
-            raise self.refused("it already has an at_tick function")
+            raise self.refused(f"it already has an {self._at_tick.decorator} function")
         offered = (*self.offered, *self.config_parameter(function))
         try:
-            self._at_tick = StateFunction(self._emitting(function), offered, "at_tick")
+            self._at_tick = StateFunction(self._emitting(function), offered, decorator)
         except ValueError as error:
             raise self.refused(str(error)) from error
-        return function
+        return self._at_tick
 
     def _emitting(self, function: Callable[..., Any]) -> Callable[..., Any]:
         return function if self.tables is None else self.tables.applied_to(function)
@@ -167,6 +192,8 @@ class DatabaseTransform(DatabaseService, Transform):
         """Return the service's entry in the `Describe` response."""
         description = await super().describe()
         description.hears_of_end = self._at_end is not None
+        if self._at_tick is not None:
+            description.takes_ticks = self._at_tick.decorator == "at_flush"
         return description
 
     async def answer(

@@ -76,7 +76,7 @@ class StateCalls:
         time: The call's deadline.
         knowledge: What the process has cached about the stage.
         at_end: The transform's `at_end` function, if any.
-        at_tick: The transform's `at_tick` function, if any.
+        at_tick: The transform's `at_tick` or `at_flush` function, if any.
         config: Converts the stage's `config`, if the transform takes it.
 
     Attributes:
@@ -126,14 +126,25 @@ class StateCalls:
         return made
 
     async def ticked(self, request: TransformRequest) -> Attempt:
-        """Call the `at_tick` function."""
+        """Call the `at_tick` or `at_flush` function.
+
+        The sidecar repeats a tick only after outputs, so a flush continues past closed windows that
+        produce none. At the deadline its changes are kept and the tick is retried.
+        """
         at_tick = self._at_tick
         assert at_tick is not None
 
-        async def tick(given: Given) -> Outputs:
-            return at_tick.answer(request, given)
+        async def tick(given: Given) -> Outputs | None:
+            state, outputs = _state_of(given), at_tick.answer(request, given)
+            emissions, is_flush = state.emissions, at_tick.decorator == "at_flush"
+            while is_flush and state.has_more and not (outputs.run.count or emissions.failed):
+                if emissions.has_withheld or self._time.over:
+                    return None
+                emissions.begin()
+                outputs = at_tick.answer(request, given)
+            return outputs
 
-        return await self.run(request, at_tick.given, tick)
+        return _busy_if_unfinished(await self.run(request, at_tick.given, tick), at_tick)
 
     async def ended(self, request: TransformRequest, inherited: bytes) -> Attempt:
         """Call the `at_end` function, whose outputs get the metadata `inherited`.
@@ -148,10 +159,7 @@ class StateCalls:
             return at_end.answer(request, _state_of(given), given, self._time)
 
         attempt = await self.run(request, at_end.given, end, is_end=True)
-        if attempt.outputs is None and attempt.error is None:
-            busy = Busy("at_end has emitted nothing yet and has more state to process", after=0)
-            return attempt._replace(error=busy)
-        return attempt
+        return _busy_if_unfinished(attempt, at_end.function)
 
     async def redriven(self, request: TransformRequest) -> Attempt:
         """Restore the window of a dead letter, and emit it if a function can without a record.
@@ -277,6 +285,13 @@ class StateCalls:
                 Outputs.add(outputs, 0, letter)
             except AnswerFull:
                 raise too_much() from None
+
+
+def _busy_if_unfinished(attempt: Attempt, function: StateFunction) -> Attempt:
+    if attempt.outputs is None and attempt.error is None:
+        why = f"{function.decorator} has emitted nothing yet and has more state to process"
+        return attempt._replace(error=Busy(why, after=0))
+    return attempt
 
 
 def _state_of(given: Given) -> State:

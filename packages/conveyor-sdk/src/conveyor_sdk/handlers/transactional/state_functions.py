@@ -16,7 +16,7 @@ from conveyor_sdk.state import State
 
 
 class StateFunction:
-    """A function registered with `at_end` or `at_tick`.
+    """A function registered with `at_end`, `at_tick` or `at_flush`.
 
     Args:
         function: The user's function.
@@ -26,6 +26,7 @@ class StateFunction:
     Attributes:
         given: The parameters that it has.
         code: Identifies it on the call stack.
+        decorator: The argument of that name.
 
     Raises:
         ValueError: The function is async or has unsupported parameters.
@@ -45,6 +46,7 @@ class StateFunction:
                 f"{function.__name__} has ({', '.join(asked)})"
             )
         self.given = tuple(asked)
+        self.decorator = decorator
         self.code = getattr(inspect.unwrap(function), "__code__", None)
 
     def results(self, given: Mapping[str, object]) -> Iterable[object]:

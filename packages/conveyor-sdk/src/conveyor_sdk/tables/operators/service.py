@@ -77,14 +77,14 @@ class OperatorTransform(DatabaseTableTransform):
         super().__init__(self._handle, Options(name), limits, database, tables)
         if schema is None:
             self.reader = UnparsedReader(None, joins_tables=True, splits_headers=False)
-        self.at_tick(self._flush)
         if operator.delays_results:
-            self.at_end(self._flush)
+            self.at_flush(self._flush)
+        else:
+            self.at_tick(self._flush)
 
     async def describe(self) -> info_pb2.ServiceDescription:
         """Return the service's entry in the `Describe` response."""
         description = await super().describe()
-        description.takes_ticks = self._operator.delays_results
         description.advances_when_idle = self._close_when_idle
         return description
 

@@ -27,6 +27,8 @@ class StageCounters:
         written: Accepted by the sink.
         passed: Inputs of a transform that produced outputs, end-of-input records and ticks.
         filtered: Inputs of a transform that produced no output.
+        consumed: Those of `filtered` that a stateful transform may have added to its state.
+        ticks: Those of `received` that are the sidecar's own ticks.
         rejected: Failed permanently or on their last attempt; they become dead letters.
         abandoned: Discarded unprocessed because no lane awaits them; their sender retains them.
         dead: Stored as dead letters.
@@ -51,6 +53,8 @@ class StageCounters:
     written: int = 0
     passed: int = 0
     filtered: int = 0
+    consumed: int = 0
+    ticks: int = 0
     rejected: int = 0
     abandoned: int = 0
     dead: int = 0

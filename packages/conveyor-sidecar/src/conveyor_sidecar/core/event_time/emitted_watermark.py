@@ -4,6 +4,10 @@ In a response, the service reports that it has emitted all windows that end by s
 becomes true for downstream stages once every record that was in flight here at that moment is
 acknowledged, since those include the outputs of this and earlier responses. After that, no result
 from before that time can arrive.
+
+After a crash, the service may have stored outputs that leave only when their input is redelivered.
+A report therefore has no effect if a record that it waits for is abandoned, and is not considered
+while a producer is recovering (`watermark_rounds`).
 """
 
 from __future__ import annotations
@@ -59,6 +63,11 @@ class _Report(PendingAck):
     def __init__(self, given_out: EmittedWatermark, until_us: int | None) -> None:
         super().__init__()
         self._given_out, self._until_us = given_out, until_us
+
+    def share_outcome(self, first: PendingAck) -> None:
+        """Keep the current watermark if the outputs of awaited records may have been discarded."""
+        if first.abandoned:
+            self._until_us = self._given_out.until_us
 
     def on_end(self) -> None:
         """Make the report take effect."""

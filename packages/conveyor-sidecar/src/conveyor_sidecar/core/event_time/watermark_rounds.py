@@ -23,11 +23,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Hashable, Mapping
 from dataclasses import replace
+from itertools import chain
 
 from conveyor_sdk.carrier.end_of_input import HIGHEST_WATERMARK_US
 from conveyor_sidecar.core.account.statistics import StageWatermark
 from conveyor_sidecar.core.context import EngineContext
-from conveyor_sidecar.core.event_time.watermark import Flow, Inputs, Watermark
+from conveyor_sidecar.core.event_time.watermark import UNKNOWN, Flow, Inputs, Watermark
 from conveyor_sidecar.core.lanes.lane_acceptor import LaneAcceptor
 from conveyor_sidecar.core.lanes.links import Links
 from conveyor_sidecar.core.messages import LaneWatermark
@@ -85,6 +86,8 @@ class WatermarkRounds:
         if lane is not None:
             place = lane.name.edge, lane.name.producer.number
             self._inputs.setdefault(lane.name.consumer, Inputs()).hear(place, said.watermark)
+            if (runner := self._runners.get(lane.name.consumer)) is not None:
+                runner.incoming_lanes.interrupted.discard(place)
             self.wake()
 
     def statistics(self) -> dict[tuple[str, str], StageWatermark]:
@@ -128,6 +131,7 @@ class WatermarkRounds:
                 (lane.name.edge, lane.name.producer.number) for lane in runner.incoming_lanes.lanes
             }
             self._expect(self._inputs[key], self._producers.get(key, set()) | lanes)
+            runner.incoming_lanes.interrupted.intersection_update(self._producers.get(key, ()))
         told, self._told = self._told, {}
         for part in parts.values():
             present = self._advance(table, part)
@@ -151,8 +155,8 @@ class WatermarkRounds:
         if is_followed and present.silent_us != HIGHEST_WATERMARK_US:
             times.append(present.silent_us)
         watermarks[part.key] = max([one for one in times if one is not None], default=None)
-        if isinstance(part, Runner) and present.flow is Flow.IDLE:
-            part.ticks.idle_at(watermarks[part.key])
+        if isinstance(part, Runner):
+            part.ticks.advance(watermarks[part.key])
         return present
 
     def _silent_us(self, table: Table, part: Reader | Runner) -> int | None:
@@ -200,8 +204,11 @@ class WatermarkRounds:
 def _given_out(runner: Runner, present: Watermark) -> Watermark:
     """Return the watermark for a windowed stage's consumers, held back by pending results."""
     given_out = runner.given_out
-    if runner.ticks.are_delivered:
-        given_out.look(ack for lane in runner.incoming_lanes.lanes for ack in lane.open.values())
+    # A restarted source reports no watermark until it has had time to redeliver its records.
+    is_recovering = present == UNKNOWN or runner.incoming_lanes.interrupted
+    if runner.ticks.are_known and not is_recovering:
+        received = (ack for lane in runner.incoming_lanes.lanes for ack in lane.open.values())
+        given_out.look(chain(received, runner.ticks.custody.readings))
     emits_at_end = runner.stage.has_windows and not runner.end_of_input.has_ended
     if present.flow is Flow.FINISHED and not emits_at_end:
         return present

@@ -77,6 +77,8 @@ class IncomingLanes:
         self._context = context
         self._owner = owner
         self._records_max = context.records_max(owner.stage)
+        self.interrupted: set[tuple[str, int]] = set()
+        """The producers that abandoned records here, and have sent no watermark since."""
         self._lanes: dict[_LaneSlot, LaneConsumer] = {}
         self._terms: dict[_LaneSlot, int] = {}
         """The newest producer term seen for each slot, which the table may not have yet."""
@@ -371,4 +373,6 @@ class IncomingLanes:
         lane.credit.close()
         for receipt in lane.open.values():
             receipt.abandoned = True
+        if lane.open:
+            self.interrupted.add((lane.name.edge, lane.name.producer.number))
         self._owner.nacks.lane_over(lane)

@@ -61,7 +61,7 @@ class Commits:
         waits = self._asked or self._barriers or self._need_barrier
         return not waits and not any(partition.due for partition in self._due)
 
-    def add(self, partition: Partition) -> None:
+    def add(self, partition: Partition, *, is_urgent: bool = False) -> None:
         """Schedule a commit, because a partition's low mark or cut plan advanced, or it ended."""
         if partition.pushed:
             partition.committed(partition.commit())  # Push clients retain their own records.
@@ -71,6 +71,8 @@ class Commits:
         # A handover or completion waits for this commit, so skip the interval.
         if (partition.draining or partition.read_out) and partition.empty:
             self._hurry(0)
+        elif is_urgent:
+            self._hurry(self._retry_ms)
         elif partition.cuts is not None and partition.plan_due:
             self._planning[partition] = None
             self._hurry(self._retry_ms)

@@ -293,7 +293,8 @@ class Runner:
 
     def finished(self, event: CallFinished) -> None:
         """Handle the service's response to a call."""
-        self.given_out.answered(event.given_out_us)
+        if not self.ticks.may_overtake:
+            self.given_out.answered(event.given_out_us)
         self.marks.answered(event)
         if not event.failures and self.stage.kind is StageKind.TRANSFORM:
             self._all_handled(event)
@@ -441,7 +442,8 @@ class Runner:
         if self.service is not None and self.service.needs_upstream and not self._names_upstream:
             self._names_upstream = True
             self.calls.requeue(_with_sender)  # These arrived before the service was known.
-        self.ticks.settle(is_ending=self.end_of_input.is_over or not self.end_of_input.rests)
+        is_ending = self.end_of_input.is_over or not self.end_of_input.rests
+        self.ticks.settle(is_busy=self.calls.records > 0, is_ending=is_ending)
         if self.ticks.are_delivered:
             self.end_of_input.settle()
         self.out_edges.pump()
@@ -504,7 +506,7 @@ class Runner:
         routing = None
         if frame.count:
             self.end_of_input.gave(tracked)
-            self.ticks.gave(tracked)
+            self.ticks.gave(tracked, frame.rows)
             if outputs.routes and any(map(is_dead_letter, set(outputs.routes))):
                 routing = self._send_live_outputs(part or tracked, frame, outputs)
             else:
@@ -513,6 +515,8 @@ class Runner:
             left = _unhandled(again, failures) if handled < inputs.count else ()
             service = self.service  # If it has just gone down, "consumed" claims less.
             keeps_state = service is None or service.transactional or self.stage.has_windows
+            if keeps_state:
+                self._counters.consumed += filtered
             self.journal.add(
                 self._context.now_ms,
                 "consumed" if keeps_state else "filtered",
