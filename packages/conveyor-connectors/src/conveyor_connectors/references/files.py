@@ -5,7 +5,7 @@ One bad row fails the whole read, because a join would silently miss that row.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from itertools import islice
 from typing import TYPE_CHECKING
@@ -30,7 +30,16 @@ if TYPE_CHECKING:
 FILES_MAX = 10_000
 
 
-def read_files(config: ReferenceTable | FilesSource, policy: Policy, bytes_max: int) -> pa.Table:
+def _fail(reason: str) -> None:
+    raise Busy(reason)
+
+
+def read_files(
+    config: ReferenceTable | FilesSource,
+    policy: Policy,
+    bytes_max: int,
+    on_bad_row: Callable[[str], None] = _fail,
+) -> pa.Table:
     """Return the rows of all matching files, with columns matched by name, or raise `Busy`."""
     assert config.path is not None
     location = location_of(config.path, (), config.s3, policy, Scratch(None))
@@ -45,7 +54,7 @@ def read_files(config: ReferenceTable | FilesSource, policy: Policy, bytes_max: 
             if opened is None:
                 raise Busy(f"{location.shown(name)} was removed before it was read")
             with opened.file, ExitStack() as stack:
-                for table in _tables(name, location.shown(name), opened, config, stack):
+                for table in _tables(name, location.shown(name), opened, config, stack, on_bad_row):
                     tables.append(table)
                     if (size := size + table.nbytes) > bytes_max:
                         raise Busy(f"{config.path} exceeds `maxMemory`; raise it, or set `columns`")
@@ -61,7 +70,12 @@ def read_files(config: ReferenceTable | FilesSource, policy: Policy, bytes_max: 
 
 
 def _tables(
-    name: str, path: str, opened: Opened, settings: RowSettings, stack: ExitStack
+    name: str,
+    path: str,
+    opened: Opened,
+    settings: RowSettings,
+    stack: ExitStack,
+    on_bad_row: Callable[[str], None],
 ) -> Iterator[pa.Table]:
     try:
         content = open_content(name, opened.file, settings, Scratch(None), stack)
@@ -74,7 +88,8 @@ def _tables(
         for piece in finished_rows(content, 0, settings, printable(name), path):
             if piece.bad_rows:
                 verify(opened)
-                raise Busy(piece.bad_rows[0].reason)
+            for bad in piece.bad_rows:
+                on_bad_row(bad.reason)
             yield piece.table
         verify(opened)
     except FILE_ERRORS as error:
