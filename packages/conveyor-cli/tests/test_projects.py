@@ -50,6 +50,8 @@ def used(path: Path) -> str:
         ),
         (PACKAGE | {"b.yaml": PIPELINE}, "app b.yaml pipelines/a.yaml"),
         (PACKAGE | FLAT, "a.py a.yaml"),
+        (FLAT | {"q.py": "from conveyor_sdk.tables import sql\nq = sql()"}, "a.py q.py a.yaml"),
+        (FLAT | {"q.py": "import conveyor_sdk\nq = duckdb.sql()"}, "a.py a.yaml"),
         ({"a.yaml": PIPELINE, "old/a.yaml": PIPELINE}, "a.yaml"),
         ({"one/a.yaml": PIPELINE, "two/a.py": SERVICE, "two/a.yaml": PIPELINE}, ""),
         (

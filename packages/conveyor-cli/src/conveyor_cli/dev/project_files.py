@@ -32,6 +32,7 @@ _FOREIGN = (GENERATED_MARKER, STATE_DIRECTORY, "pyproject.toml", "pyvenv.cfg", "
 
 _IMPORT = re.compile(r"^[ \t]*(?:from|import)\s+(\w+)", re.MULTILINE)
 _DECORATOR = re.compile(r"^[ \t]*@(\w+\.)*(source|transform|sink|lookup)\b", re.MULTILINE)
+_QUERY = re.compile(r"^\w.*= *((conveyor_sdk\.)?tables\.)?sql\(", re.MULTILINE)
 _FACTORY = re.compile(
     r"^(\w.*= *)?(\w+\.)?(source|transform|sink|lookup|aggregate|deduplicate|join|clock)\(",
     re.MULTILINE,
@@ -47,7 +48,7 @@ class Contents:
 
     Attributes:
         is_manifest: It has Conveyor documents.
-        decorates: It declares a service with a decorator.
+        decorates: It declares a service with a decorator or with `sql`.
         declares: It declares a service with a decorator, or with a call such as `aggregate`.
         runs: It uses the SDK's `run` or `serve`.
         imports: The top-level modules that it imports.
@@ -78,7 +79,7 @@ def _contents(file: Path, *_version: int) -> Contents:
     imports = frozenset(_IMPORT.findall(text))
     if "conveyor_sdk" not in imports or _TEST.fullmatch(file.stem):
         return Contents()
-    decorates = bool(_DECORATOR.search(text))
+    decorates = bool(_DECORATOR.search(text) or _QUERY.search(text))
     declares = decorates or bool(_FACTORY.search(text))
     return Contents(False, decorates, declares, bool(_RUN.search(text)), imports)
 
