@@ -87,6 +87,31 @@ def test_a_manifest_runs_in_process(shops):
     assert (run.written, run.dead_letters) == (expected, [])
 
 
+TWO_STREAMS = """
+apiVersion: conveyor/v1
+kind: Pipeline
+metadata: {name: shop}
+spec:
+  stages:
+    - {id: a, source: connector/files, config: {path: a.jsonl, eventTime: seen}}
+    - {id: b, source: connector/files, config: {path: b.jsonl, eventTime: seen}}
+    - id: pairs
+      transform: connector/sql
+      config:
+        query: SELECT a.id, note FROM a JOIN b ON b.seen BETWEEN a.seen AND a.seen + INTERVAL 1 HOUR
+        types: {b: {note: text}}
+    - {id: table, sink: connector/sqlite, config: {path: out.sqlite, table: pairs}}
+  edges: [{from: a, to: pairs}, {from: b, to: pairs}, {from: pairs, to: table}]
+"""
+
+
+def test_a_joined_stream_may_omit_a_field_that_is_declared_for_it(shops):
+    Path("pipeline.yaml").write_text(TWO_STREAMS)
+    rows = [{"id": 1, "seen": "2026-01-01T00:00:00Z"}]
+    run = run_pipeline("pipeline.yaml", fixtures={"a": rows, "b": rows})
+    assert run.written == [{"id": 1, "note": None}]
+
+
 def test_a_fixture_replaces_a_table_on_a_server(shops):
     server = '{url: "${env:URL}", password: "${env:PASSWORD}", table: shops}'
     Path("pipeline.yaml").write_text(MANIFEST.replace("shops.csv", server))
@@ -124,6 +149,8 @@ def test_tables_need_the_permission_of_the_host(stage, shops):
         ({"tables": {"a": {"url": "mysql://app:hunter2@db/shop"}}}, "remove the password"),
         ({"tables": {"a": {"password": "hunter2"}}}, "${env:"),
         ({"types": {"n": "BIGNIT"}}, "not a type"),
+        ({"types": {"input": {"n": "BIGNIT"}}}, "not a type"),
+        ({"types": {"input": {"n": "text"}, "m": "text"}}, "either columns"),
     ],
 )
 def test_a_wrong_config_is_explained(config, reason):

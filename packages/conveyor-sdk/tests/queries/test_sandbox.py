@@ -134,6 +134,14 @@ def test_an_infinite_time_does_not_become_a_real_one(sandbox, kind):
             sandbox.exported(sandbox.run(f"SELECT '{value}'::{kind}"))
 
 
+@pytest.mark.parametrize(
+    "value", ["['infinity'::DATE]", "{a: MAP {1: '-infinity'::TIMESTAMP}}", "TIME '24:00:00'"]
+)
+def test_other_times_that_arrow_lacks_are_rejected(sandbox, value):
+    with pytest.raises(DataError, match="result column 'v' has"):
+        sandbox.exported(sandbox.run(f"SELECT {value} AS v"))
+
+
 def test_a_json_column_is_a_value_in_a_record_not_a_string(sandbox):
     table = sandbox.run("""SELECT unnest(['{"a":\n 1.5}', '"x"', NULL])::JSON AS j""")
     payloads = to_records(table, Columns()).payloads

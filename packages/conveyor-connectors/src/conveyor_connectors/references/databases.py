@@ -9,11 +9,12 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 
 from conveyor_connectors.files.casting import cast_values
-from conveyor_connectors.mapping.casts import DIGITS_MAX, Cast
+from conveyor_connectors.mapping.casts import Cast
 from conveyor_connectors.sql.dialects.base import Backend
 from conveyor_connectors.sql.reading.records import FORMS
 from conveyor_connectors.sql.schema import Column, Table, column_of, spelling
 from conveyor_sdk import Busy
+from conveyor_sdk.queries.column_types import column_type
 from conveyor_sdk.tables.json_values import MISFITS, array_of
 
 if TYPE_CHECKING:
@@ -21,20 +22,6 @@ if TYPE_CHECKING:
 
 _VALUE_BYTES = 64
 """An estimate of the memory that a driver needs for each value."""
-_TYPES = {
-    "text": pa.string(),
-    "integer": pa.int64(),
-    "float": pa.float64(),
-    "decimal": pa.decimal128(DIGITS_MAX, 9),
-    "boolean": pa.bool_(),
-    "date": pa.date32(),
-    "time": pa.time64("us"),
-    "timestamp": pa.timestamp("us"),
-    "timestamptz": pa.timestamp("us", "UTC"),
-    "binary": pa.binary(),
-    "json": pa.json_(),
-    "uuid": pa.uuid(),
-}
 
 
 def read_table(config: ReferenceTable, backend: Backend, bytes_max: int) -> pa.Table:
@@ -77,9 +64,7 @@ def _array(values: Sequence[Any], column: Column, cast: Cast | None) -> pa.Array
         return array
     if (portable := column_of(column.name, column.portable_type)) is None:
         return pa.array(values)  # An untyped column of SQLite.
-    kind = _TYPES[portable.kind]
-    if portable.precision is not None:
-        kind = pa.decimal128(min(portable.precision, DIGITS_MAX), portable.scale)
+    kind = column_type(column.portable_type)
     if portable.kind in ("binary", "float"):
         return pa.array(values, kind)
     return array_of([None if one is None else _form(one, portable.kind) for one in values], kind)

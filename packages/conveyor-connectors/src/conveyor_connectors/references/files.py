@@ -54,7 +54,9 @@ def read_files(
             if opened is None:
                 raise Busy(f"{location.shown(name)} was removed before it was read")
             with opened.file, ExitStack() as stack:
-                for table in _tables(name, location.shown(name), opened, config, stack, on_bad_row):
+                for table in _tables(
+                    name, location.shown(name), opened, config, stack, on_bad_row=on_bad_row
+                ):
                     tables.append(table)
                     if (size := size + table.nbytes) > bytes_max:
                         raise Busy(f"{config.path} exceeds `maxMemory`; raise it, or set `columns`")
@@ -75,6 +77,7 @@ def _tables(
     opened: Opened,
     settings: RowSettings,
     stack: ExitStack,
+    *,
     on_bad_row: Callable[[str], None],
 ) -> Iterator[pa.Table]:
     try:

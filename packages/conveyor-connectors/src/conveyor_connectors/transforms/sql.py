@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from pydantic import AfterValidator, Field, field_validator
 
@@ -41,10 +41,19 @@ def _column_type(name: str) -> pa.DataType:
         return column.field(0).type
 
 
-def _check_type(name: str) -> str:
+def _schema(types: Mapping[str, Any]) -> pa.Schema:
+    import pyarrow as pa  # noqa: PLC0415
+
+    from conveyor_sdk.queries.running.inputs import UNORDERED  # noqa: PLC0415
+
+    return pa.schema({name: _column_type(kind) for name, kind in types.items()}, UNORDERED)
+
+
+def _check_types(types: str | dict[str, str]) -> str | dict[str, str]:
     if not Sql.connector_type.missing_modules():
-        _column_type(name)
-    return name
+        for name in [types] if isinstance(types, str) else types.values():
+            _column_type(name)
+    return types
 
 
 class Sql(Connector):
@@ -79,9 +88,16 @@ tables:
     """How long windows and joins stay open after the watermark has passed their end."""
     time_zone: TimeZone = "UTC"
     """The zone in which the query interprets times. The machine's zone is never used."""
-    types: dict[str, Annotated[str, AfterValidator(_check_type)]] = Field(default_factory=dict)
+    types: dict[str, Annotated[str | dict[str, str], AfterValidator(_check_types)]] = Field(
+        default_factory=dict
+    )
     """The types of input columns, such as JSON fields that may be absent. Use the lower-case names
     of the `files` source, or DuckDB's in upper case, such as `TIMESTAMP` or `"VARCHAR[]"`.
+    For a join, list them by upstream stage, as in `{orders: {note: text}}`.
+    """
+    changes: Literal["stop", "skip", "append"] = "stop"
+    """What to do with updates, deletes and tombstones in the input: `stop` waits at the first one,
+    and `skip` ignores them. `append` reads updates and upserts as new rows, and ignores deletes.
     """
     tables: dict[str, ReferenceTable] = Field(default_factory=dict)
     """Reference tables from files or databases, by their names in the query."""
@@ -102,12 +118,17 @@ tables:
         check_names(tuple(tables))
         return tables
 
-    def input_schema(self) -> pa.Schema | None:
-        """Return `types` as a schema."""
-        import pyarrow as pa  # noqa: PLC0415
+    @field_validator("types")
+    @classmethod
+    def _check_nesting(cls, types: dict[str, Any]) -> dict[str, Any]:
+        if len({isinstance(one, str) for one in types.values()}) > 1:
+            raise ValueError("list either columns, or upstream stages with their columns")
+        return types
 
-        fields = {name: _column_type(kind) for name, kind in self.types.items()}
-        return pa.schema(fields) if fields else None
+    def input_schema(self) -> pa.Schema | dict[str, pa.Schema] | None:
+        """Return `types` as a schema, or as one for each upstream stage."""
+        streams = {name: _schema(one) for name, one in self.types.items() if isinstance(one, dict)}
+        return streams or (_schema(self.types) if self.types else None)
 
     def build(self, stage: Stage) -> Transform:
         """Return the transform."""
@@ -127,6 +148,7 @@ tables:
             close_when_idle=self.close_when_idle,
             time_zone=self.time_zone,
             schema=self.input_schema(),
+            changes=self.changes,
             max_memory=self.max_memory,
             timeout=timedelta(milliseconds=self.timeout_ms),
             max_window_bytes=self.max_window_bytes,
@@ -140,7 +162,14 @@ tables:
 
         tables, time = self._references(stage), self.event_time
         try:
-            sql(stage.service, self.query, tables=tables, event_time=time, time_zone=self.time_zone)
+            sql(
+                stage.service,
+                self.query,
+                tables=tables,
+                event_time=time,
+                time_zone=self.time_zone,
+                schema=self.input_schema(),
+            )
             findings = [Finding("query", "ok", "it can run on a stream")]
         except DefinitionError as error:
             findings = [Finding("query", "error", str(error))]

@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import closing
 from datetime import timedelta
+from typing import get_args
 
 import pyarrow as pa
 
 from conveyor_sdk.destinations.database import Database
 from conveyor_sdk.handlers.transforms import Transform
 from conveyor_sdk.queries.references import References
+from conveyor_sdk.queries.running.reader import Changes
 from conveyor_sdk.queries.running.service import MAX_WINDOW_BYTES, query_service
 from conveyor_sdk.queries.sandbox import MEMORY_BYTES, TIMEOUT_S, Sandbox
 from conveyor_sdk.state.window_kinds import microseconds
@@ -30,6 +32,7 @@ def sql(
     close_when_idle: bool = True,
     time_zone: str = "UTC",
     schema: pa.Schema | Mapping[str, pa.Schema] | None = None,
+    changes: Changes = "stop",
     max_memory: int = MEMORY_BYTES,
     timeout: Duration = timedelta(seconds=TIMEOUT_S),
     max_window_bytes: int = MAX_WINDOW_BYTES,
@@ -60,6 +63,9 @@ def sql(
         time_zone: The zone in which the query interprets times.
         schema: The types of input columns, or a schema for each upstream stage by its ID. The
             types of other JSON fields are inferred.
+        changes: What to do with updates, deletes and tombstones in the input, whose earlier results
+            a query cannot retract. `stop` waits at the first one, and `skip` ignores them. `append`
+            reads updates and upserts as new rows, and ignores deletes.
         max_memory: Limits DuckDB's memory, including the reference tables, in bytes.
         timeout: Limits the time that the query runs on one batch or window.
         max_window_bytes: Limits what one window stores.
@@ -74,6 +80,8 @@ def sql(
         schemas = schema.values() if isinstance(schema, Mapping) else [schema]
         if schema is not None and not all(isinstance(one, pa.Schema) for one in schemas):
             raise TypeError('write the schema like pyarrow.schema({"cents": pyarrow.int64()})')
+        if changes not in get_args(Changes):
+            raise ValueError(f"changes={changes!r}: expected one of {', '.join(get_args(Changes))}")
         _check_bytes("max_memory", max_memory, _MEMORY_BYTES_MIN)
         _check_bytes("max_window_bytes", max_window_bytes, 1)
         late = 0 if lateness is None else microseconds(lateness, may_be_zero=True)
@@ -90,6 +98,7 @@ def sql(
         time=event_time,
         lateness=late,
         schema=schema,
+        changes=changes,
         database=database,
         close_when_idle=close_when_idle,
         max_window_bytes=max_window_bytes,

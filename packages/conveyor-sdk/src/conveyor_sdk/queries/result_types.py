@@ -14,11 +14,13 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from conveyor_sdk.queries.errors import DataError
-from conveyor_sdk.tables.nested_types import retyped
+from conveyor_sdk.tables.casts import leaves
+from conveyor_sdk.tables.nested_types import inner_types, retyped
 
 Cast = Callable[[pa.Table, pa.DataType], pa.ChunkedArray]
 """Casts the only column of a table in DuckDB."""
 
+_DAY = {"us": 86_400 * 10**6, "ns": 86_400 * 10**9}
 _HUGEINT = pa.opaque(pa.binary(16), "hugeint", "DuckDB")
 
 
@@ -33,8 +35,9 @@ def with_plain_booleans(table: pa.Table) -> pa.Table:
 def exported(table: pa.Table, cast: Cast) -> pa.Table:
     """Convert a result. A column's new type never depends on its values."""
     for place, field in enumerate(table.schema):
-        if pa.types.is_timestamp(field.type) or pa.types.is_date32(field.type):
-            _check_finite(field.name, table.column(place))
+        if any(map(pa.types.is_temporal, inner_types(field.type))):
+            for values, _ in leaves(table.column(place), table.column(place)):
+                _check_times(field.name, values)
         kind = pa.json_() if _has_mixed_types(field) else retyped(field.type, _portable)
         if kind == field.type:
             continue
@@ -51,8 +54,12 @@ def exported(table: pa.Table, cast: Cast) -> pa.Table:
     return table if names == table.column_names else table.rename_columns(names)
 
 
-def _check_finite(name: str, times: pa.ChunkedArray) -> None:
-    """Arrow has no infinite time, and would take DuckDB's for a real one."""
+def _check_times(name: str, times: pa.Array | pa.ChunkedArray) -> None:
+    """Arrow has neither infinite times nor 24:00, and would take DuckDB's for other times."""
+    if pa.types.is_time64(times.type) and pc.max(times).value == _DAY[times.type.unit]:
+        raise DataError(f"result column {name!r} has the time 24:00; cast it to VARCHAR")
+    if not (pa.types.is_timestamp(times.type) or pa.types.is_date32(times.type)):
+        return
     infinity = (1 << times.type.bit_width - 1) - 1
     if any(end.value in (infinity, -infinity) for end in pc.min_max(times).values()):
         raise DataError(

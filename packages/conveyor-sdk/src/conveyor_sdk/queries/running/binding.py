@@ -23,7 +23,7 @@ def stopping() -> Iterator[None]:
     except QueryError as error:
         raise Busy(
             f"{error}\nNo record is lost. Correct the query, or declare the input's columns under "
-            "`types` (schema= in Python) if records may omit a field.",
+            "`types` (schema= in Python) if records may omit a field, or have times as text.",
             after=RETRY_AFTER_S,
         ) from None
 
@@ -43,7 +43,8 @@ def check_columns(flow: Flow, node: Input, table: pa.Table, before: Flow | None)
     """
     if (error := _misfit(flow)) is None:
         return
-    if before is not None and _misfit(before) is None:
+    lacks_field = error.message.startswith("Could not find key")  # A later record may have it.
+    if before is not None and not lacks_field and _misfit(before) is None:
         raise Reject(f"the row has a type that the query cannot process: {error.message}")
     tables = {one.stream: flow.empty(name) for name, one in flow.graph.inputs.items()}
     try:
@@ -55,6 +56,17 @@ def check_columns(flow: Flow, node: Input, table: pa.Table, before: Flow | None)
     raise QueryError(error.message, rewrite=error.rewrite)
 
 
+def _new_tuple(flow: Flow, name: str) -> str:
+    """Return a node's column with a tuple, which Arrow turns into a struct with other casts."""
+
+    def with_tuples(node: str) -> list[str]:
+        nested = [field for field in flow.empty(node).schema if field.type.num_fields]
+        return [field.name for field in nested if "struct<element1: " in str(field.type)]
+
+    found = [] if name in flow.graph.inputs else with_tuples(name)
+    return found[0] if found and not any(map(with_tuples, flow.graph.inputs)) else ""
+
+
 def _misfit(flow: Flow) -> QueryError | None:
     for node in flow.graph.plan.nodes:
         try:
@@ -63,6 +75,11 @@ def _misfit(flow: Flow) -> QueryError | None:
                 flow.named(flow.empty(node.name))  # Only the whole query shows ambiguous names.
         except QueryError as error:
             return error
+        if names and node.name != flow.graph.result and (name := _new_tuple(flow, node.name)):
+            return QueryError(
+                f"column {name} has a tuple, which cannot pass between the steps of a query",
+                rewrite="Name its fields, as in {id: id, shop: shop}, or cast it to a STRUCT.",
+            )
         for name in sorted(node.absent):
             if spelled(name, names):
                 return QueryError(

@@ -2,25 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import Any
 
 import pyarrow as pa
 
-from conveyor_sdk.errors import CodecError, Partial
+from conveyor_sdk.errors import CodecError
 from conveyor_sdk.handlers.tabular.bad_rows import TableRejected
 from conveyor_sdk.handlers.tabular.batches import Batch
-from conveyor_sdk.queries.errors import QueryError
+from conveyor_sdk.queries.column_types import HEADER, header_schema
+from conveyor_sdk.queries.errors import DataError, QueryError
 from conveyor_sdk.queries.plan import Input
+from conveyor_sdk.queries.running.json_records import parse_records
 from conveyor_sdk.queries.running.names import spelled
+from conveyor_sdk.queries.sandbox import Sandbox
 from conveyor_sdk.state.advice import warn_once
-from conveyor_sdk.tables.json_rows import TableBuilder
 from conveyor_sdk.tables.json_texts import is_text
 from conveyor_sdk.tables.operators.records import is_unparsed
 from conveyor_sdk.tables.row_metadata import EVENT_TIME, row_times
 from conveyor_sdk.tables.schemas import conformed
 
+UNORDERED = {b"conveyor.unordered": b"true"}
+"""The metadata of a declared schema whose order is arbitrary, as that of a manifest's keys is."""
+_SKEW_MAX_S = 600
 _PLACEHOLDER = "$none"
 """Gives a table its length if the query uses none of its columns."""
 
@@ -44,11 +49,16 @@ def is_used(node: Input, column: str) -> bool:
 
 
 def pruned(node: Input, table: pa.Table, former: pa.Schema | None = None) -> pa.Table:
-    """Drop the columns that the query does not use, and add the missing `former` ones as nulls."""
+    """Drop the columns that the query does not use, and match the others to the `former` ones."""
     names = [name for name in table.column_names if is_used(node, name)]
     table = table.select(names) if names else pa.table({_PLACEHOLDER: pa.nulls(len(table))})
     for field in former or ():
-        if is_used(node, field.name) and not spelled(field.name, names):
+        if name := field.name if field.name in names else spelled(field.name, names):
+            column = table[name]
+            if pa.types.is_null(column.type) or name != field.name:
+                column = pa.nulls(len(table), field.type) if column.type == pa.null() else column
+                table = table.set_column(names.index(name), field.name, column)
+        elif is_used(node, field.name) and field.name != _PLACEHOLDER:
             warn_once(
                 (node.stream, field.name),
                 f"A table from {node.stream} lacks the column {field.name!r}, which earlier ones "
@@ -58,27 +68,29 @@ def pruned(node: Input, table: pa.Table, former: pa.Schema | None = None) -> pa.
     return table.replace_schema_metadata()
 
 
-class _Inference(TableBuilder):
-    """Infers only some fields and leaves the others null, so that their values may be anything."""
-
-    def __init__(self, known: pa.Schema, is_inferred: Callable[[str], bool]) -> None:
-        super().__init__()
-        self.inferred = dict(zip(known.names, known.types, strict=True))
-        self._is_inferred = is_inferred
-
-    def _columns(self, rows: Sequence[dict[str, Any]]) -> Iterator[tuple[pa.Field, Sequence[Any]]]:
-        for field, values in super()._columns(rows):
-            if self._is_inferred(field.name):
-                yield field, values
-            else:
-                yield field.with_type(pa.null()), [None] * len(rows)
+def _warn_of_floats(node: Input, before: pa.Schema, now: pa.Schema) -> None:
+    for field, kind in zip(before, now.types, strict=False):
+        if pa.types.is_integer(field.type) and pa.types.is_floating(kind):
+            warn_once(
+                (node.stream, field.name, kind),
+                f"Field {field.name!r} of {node.stream} was BIGINT in earlier records and is now "
+                "DOUBLE, which changes the results of `//` and of casts to text. Declare it under "
+                "`types`.",
+            )
 
 
-def _built(builder: TableBuilder, payloads: Sequence[bytes]) -> pa.Table:
-    table, _, faults = builder.build(payloads)
-    if faults:
-        raise Partial({row: CodecError(why) for row, why in faults.items()})
-    return table
+def _warn_of_skew(node: Input, batch: Batch, moment: int | None) -> None:
+    """A record does not name its event-time field, so only the values can show a wrong guess."""
+    if moment is not None and batch.first.HasField("event_time"):
+        skew = abs(moment // 10**6 - batch.first.event_time.seconds)
+        if skew > _SKEW_MAX_S:
+            warn_once(
+                (node.stream, node.event_time, "skew"),
+                f"The query takes {node.event_time} for the event time of {node.stream}, but a "
+                f"record's own event time, which the watermark follows, differs by {skew:,}s. Rows "
+                "may be late, or windows delayed. Set the source's eventTime, or set `eventTime` "
+                "and `lateness` on this stage.",
+            )
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +103,7 @@ class Streams:
         is_shared: Whether one schema describes several streams, each of which has a part of it.
         aliases: Names in the query that are not columns of an input.
         has_join: Whether the query joins streams.
+        sandbox: Parses times without an offset, in the stage's time zone.
     """
 
     nodes: Sequence[Input]
@@ -99,6 +112,7 @@ class Streams:
     is_shared: bool
     aliases: frozenset[str]
     has_join: bool
+    sandbox: Sandbox
 
     def node(self, upstream: str) -> Input:
         """Return the input that receives the rows of an upstream stage."""
@@ -136,28 +150,57 @@ class Streams:
             The rows, and the types `inferred` from earlier records, widened for these.
         """
         table, declared = batch.received, self.schemas.get(node.stream) or pa.schema([])
-        time = self.times.get(node.stream, "").lower()
-
-        def is_inferred(name: str) -> bool:
-            is_needed = is_used(node, name) or name.lower() == time
-            return is_needed and not spelled(name, declared.names)
-
-        payloads = table[0].to_pylist() if is_unparsed(batch) else []
-        if payloads:
-            table = _built(_Inference(inferred, is_inferred), payloads)
-            inferred = pa.schema([field for field in table.schema if is_used(node, field.name)])
+        metadata = dict(table.schema.metadata or {})
+        if are_records := is_unparsed(batch):
+            sent = header_schema(metadata.pop(HEADER.encode(), b""))
+            types = {field.name.lower(): field for field in (*sent, *declared)}
+            table, inferred = self._parsed(node, batch, pa.schema(types.values()), inferred)
+        elif not declared:
+            return batch, inferred
         columns = dict(zip(table.column_names, table.columns, strict=True))
-        present = []
         for field in declared:
             if name := spelled(field.name, columns):
-                present.append(field.with_name(name))
+                if not are_records:
+                    columns[name] = conformed(table, pa.schema([field.with_name(name)]))[0]
             elif not self.is_shared:
                 columns[field.name] = pa.nulls(len(table), field.type)
-        if schema := pa.schema(present):
-            cast = _built(TableBuilder(schema), payloads) if payloads else conformed(table, schema)
-            columns.update(zip(schema.names, cast.columns, strict=True))
-        table = pa.table(columns, metadata=batch.received.schema.metadata)
+        if are_records and declared.metadata != UNORDERED:
+            columns = {name: columns[name] for name in declared.names if name in columns} | columns
+        if not columns and node.columns is None:
+            raise CodecError("the record has no fields; declare the columns under `types`")
+        table = pa.table(columns or {_PLACEHOLDER: pa.nulls(len(batch))}, metadata=metadata or None)
         return replace(batch, received=table), inferred
+
+    def _parsed(
+        self, node: Input, batch: Batch, declared: pa.Schema, known: pa.Schema
+    ) -> tuple[pa.Table, pa.Schema]:
+        time = self.times.get(node.stream, "").lower() or node.event_time
+        table, inferred = parse_records(
+            batch.received[0].to_pylist(),
+            declared,
+            known,
+            lambda name: is_used(node, name) or name.lower() == time,
+        )
+        _warn_of_floats(node, known, inferred)
+        if time and (name := spelled(time, table.column_names)):
+            times = self._zoned(table.select([name]))
+            table = table.set_column(table.column_names.index(name), name, times)
+            if node.stream not in self.times and times.type == EVENT_TIME:
+                _warn_of_skew(node, batch, times[0].value)
+        return table, inferred
+
+    def _zoned(self, times: pa.Table) -> pa.Array | pa.ChunkedArray:
+        """Convert a column of text or local timestamps to TIMESTAMPTZ."""
+        name, kind = times.field(0).name, times.field(0).type
+        if not (is_text(kind) or (pa.types.is_timestamp(kind) and not kind.tz)):
+            return times[0]
+        with suppress(CodecError):
+            return row_times(times, name)
+        try:
+            zoned = self.sandbox.run('SELECT #1::TIMESTAMPTZ FROM "$times"', {"$times": times})
+        except DataError as error:
+            raise CodecError(f"column {name!r} cannot be the event time: {error}") from None
+        return zoned[0].cast(EVENT_TIME)
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 
 import pyarrow as pa
 
 from conveyor_sdk.destinations.database import Database
 from conveyor_sdk.handlers.transforms import Transform
+from conveyor_sdk.queries.planning import syntax
 from conveyor_sdk.queries.planning.declared import by_stream, stage_plan
 from conveyor_sdk.queries.references import References
 from conveyor_sdk.queries.running.graph import Graph
 from conveyor_sdk.queries.running.inputs import Streams
+from conveyor_sdk.queries.running.lookups import LookupQuery
+from conveyor_sdk.queries.running.reader import Changes, QueryReader
 from conveyor_sdk.queries.running.stateful import StatefulQuery
 from conveyor_sdk.queries.running.stateless import StatelessQuery
 from conveyor_sdk.queries.sandbox import Sandbox
@@ -28,6 +32,7 @@ def query_service(
     time: str | Mapping[str, str] | None = None,
     lateness: int = 0,
     schema: pa.Schema | Mapping[str, pa.Schema] | None = None,
+    changes: Changes = "stop",
     database: Database | None = None,
     close_when_idle: bool = True,
     max_window_bytes: int = MAX_WINDOW_BYTES,
@@ -47,10 +52,13 @@ def query_service(
     has_join = any(one.keeps_state and len(one.inputs) > 1 for one in graph.runners.values())
     is_shared = has_join and len(names) > 1 and not isinstance(schema, Mapping)
     aliases = frozenset(name for node in graph.plan.nodes for name in node.absent)
-    streams = Streams(list(graph.inputs.values()), times, schemas, is_shared, aliases, has_join)
-    service: Transform
+    nodes = list(graph.inputs.values())
+    streams = Streams(nodes, times, schemas, is_shared, aliases, has_join, sandbox)
+    filters = any(part.get("where_clause") for part in syntax.walk(syntax.parse(query)))
+    reader = partial(QueryReader, changes, passes_upserts=not (graph.keeps_state or filters))
+    service: StatefulQuery | StatelessQuery
     if graph.keeps_state or references.names:
-        service = StatefulQuery(
+        service = (StatefulQuery if graph.keeps_state else LookupQuery)(
             name,
             graph,
             streams,
@@ -59,7 +67,12 @@ def query_service(
             database=database,
             close_when_idle=close_when_idle,
         )
+        service.reader = reader(joins_tables=True)
     else:
-        service = StatelessQuery(name, graph, streams)
+        service = StatelessQuery(name, graph, streams, reader(joins_tables=False))
+    if isinstance(service, LookupQuery):
+        service.direct = StatelessQuery(
+            name, graph, streams, reader(joins_tables=False), is_stored=True
+        )
     service.needs_upstream = names != ["input"]
     return service

@@ -20,10 +20,10 @@ from conveyor_sdk.queries.running.binding import check_columns, stopping
 from conveyor_sdk.queries.running.flow import Flow
 from conveyor_sdk.queries.running.graph import Graph
 from conveyor_sdk.queries.running.inputs import InputSchemas, Streams, pruned, with_event_time
+from conveyor_sdk.queries.running.reader import QueryReader
 from conveyor_sdk.queries.running.tracing import traced
-from conveyor_sdk.tables.frames import Keyed
+from conveyor_sdk.tables.frames import Compressible, Keyed
 from conveyor_sdk.tables.operators.keys import Integers
-from conveyor_sdk.tables.operators.records import UnparsedReader
 from conveyor_sdk.tables.row_metadata import Columns, with_lost_time
 
 _TRACED_ROWS_MIN = 4
@@ -31,15 +31,26 @@ _TRACED_ROWS_MIN = 4
 
 
 class StatelessQuery(TableTransform):
-    """Runs a query on each table, or on the records of a call."""
+    """Runs a query on each table, or on the records of a call.
 
-    def __init__(self, name: str, graph: Graph, streams: Streams) -> None:
-        self._graph, self._streams = graph, streams
+    If the caller stores the outputs (`is_stored`), their order need not be reproducible.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        graph: Graph,
+        streams: Streams,
+        reader: QueryReader,
+        *,
+        is_stored: bool = False,
+    ) -> None:
+        self._graph, self._streams, self._is_stored = graph, streams, is_stored
         self._received: dict[str, pa.Schema] = {}
         self._inferred = dict.fromkeys(graph.inputs, pa.schema([]))
         self._time_columns: dict[str, str] = {}
         super().__init__(self._handle, Options(name), Limits(), TableOptions())
-        self.reader = UnparsedReader(None, joins_tables=False, splits_headers=False)
+        self.reader = reader
         self.input = replace(self.input, batched=True)
 
     def _separately(self, batch: Batch) -> Iterator[Batch]:
@@ -62,40 +73,55 @@ class StatelessQuery(TableTransform):
         table = pruned(node, whole, self._received.get(node.name))
         received = self._received | {node.name: table.schema}
         may_blame = node.name in self._received and not batch.is_of_tables
-        check_columns(self._flow(received), node, whole, self._flow() if may_blame else None)
-        self._received = received
+        flow = self._flow(received)
+        check_columns(flow, node, whole, self._flow() if may_blame else None)
         if batch.is_of_tables:
-            for result in self._results(node.name, table):
+            for result in self._results(flow, node.name, table):
                 columns = self._graph.output_columns(result.schema, inherited)
                 lost_by = "" if columns.event_time else self._time_lost_by(batch)
-                yield Keyed(with_lost_time(result, lost_by), *columns)
-            return
-        for rows, result in self._by_record(node.name, table):
-            yield OfRecords(
-                result, *self._graph.output_columns(result.schema, inherited), rows=rows
-            )
-        self._inferred[node.name] = inferred
+                yield Compressible(with_lost_time(result, lost_by), *columns)
+        else:
+            for rows, result in self._by_record(flow, node.name, table):
+                columns = self._graph.output_columns(result.schema, inherited)
+                yield OfRecords(result, *columns, rows=rows)
+        # Only now, so that rejected rows leave no columns or types behind.
+        self._received, self._inferred[node.name] = received, inferred
 
-    def _by_record(self, source: str, table: pa.Table) -> Iterator[tuple[Integers, pa.Table]]:
+    def _by_record(
+        self, flow: Flow, source: str, table: pa.Table
+    ) -> Iterator[tuple[Integers, pa.Table]]:
         """Yield results with their records, which must not depend on the other records."""
         if len(table) >= _TRACED_ROWS_MIN:
             with suppress(QueryError, DataError):
-                rows, result = traced(self._flow(), source, table, self._graph.result)
-                if len(np.unique(rows)) == len(rows):  # The order of several results is undefined.
-                    if len(order := np.argsort(rows)):
-                        result = self._graph.sandbox.exported(self._flow().named(result))
-                        yield rows[order], result.take(order)
+                rows, result = traced(flow, source, table, self._graph.result)
+                if not len(rows):
                     return
-            self._results(source, table)  # Fails sooner than the loop, if a record is bad.
+                records, counts = np.unique(rows, return_counts=True)
+                if counts.max() == 1 or self._is_stored:  # Several results are in no fixed order.
+                    result = self._graph.sandbox.exported(flow.named(result))
+                    yield from _grouped(records, counts, result.take(rows.argsort(kind="stable")))
+                    return
+            self._results(flow, source, table)  # Fails sooner than the loop, if a record is bad.
         for row in range(len(table)):
-            for result in self._results(source, table.slice(row, 1)):
+            for result in self._results(flow, source, table.slice(row, 1)):
                 yield np.array([row]), result
 
-    def _results(self, source: str, table: pa.Table) -> list[pa.Table]:
-        flow, results = self._flow(), list[pa.Table]()
+    def _results(self, flow: Flow, source: str, table: pa.Table) -> list[pa.Table]:
+        results = list[pa.Table]()
         flow.output = results.append
         flow.push(source, table)
         return list(map(self._graph.sandbox.exported, results))
 
     def _flow(self, received: dict[str, pa.Schema] | None = None) -> Flow:
         return Flow(self._graph, InputSchemas(self._streams, (received or self._received).get))
+
+
+def _grouped(
+    records: Integers, counts: Integers, results: pa.Table
+) -> Iterator[tuple[Integers, pa.Table]]:
+    """Divide results as `OfRecords` needs them: one for each record, or several for one."""
+    several, first = np.flatnonzero(counts > 1), 0
+    for part in filter(len, np.split(np.arange(len(counts)), np.union1d(several, several + 1))):
+        count = int(counts[part].sum())
+        yield records[part], results.slice(first, count)
+        first += count
