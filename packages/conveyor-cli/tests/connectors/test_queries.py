@@ -128,6 +128,60 @@ def test_sql_joins_named_inputs_and_prints_json():
     assert (result["row_count"], result["stream"]["steps"][0]["kind"]) == (2, "stateless")
 
 
+def result_of(*words, code=0):
+    return json.loads(conveyor("sql", *words, "-o", "json", code=code).stdout)
+
+
+def test_sql_lists_the_dead_letters_of_the_source_and_the_stage():
+    with Path("sales.csv").open("a") as file:
+        file.write("007;1;noon\n007;many;2025-03-01T10:40:00Z\n007;13;2025-03-01T12:00:00Z\n")
+    total = "if(sum(cents::INT) = 13, error('unlucky'), sum(cents::INT))"
+    result = result_of(HOURLY.replace("sum(cents)", total), "sales.csv", code=7)
+    assert [row["cents"] for row in result["rows"]] == [300]
+    reasons = ["sales.csv, line 4", "'many'", "unlucky"]
+    assert all(why in one for why, one in zip(reasons, result["dead_letters"], strict=True))
+
+
+def test_sql_shows_the_last_upsert_of_each_key():
+    result = result_of(RUNNING, "a=sales.csv", "b=sales.csv", "--type", "CENTS=INTEGER")
+    assert result["rows"] == [{"shop": "007", "sum(cents)": 600}]
+
+
+def test_sql_accepts_a_file_with_only_a_header():
+    Path("none.csv").write_text("cents,seen\n")
+    result = result_of(HOURLY, "none.csv", "--type", "cents=integer", "--event-time", "SEEN")
+    assert ([one["name"] for one in result["columns"]], result["rows"]) == (["hour", "cents"], [])
+
+
+def test_sql_warns_about_disorder_numbers_as_text_and_empty_cells():
+    with Path("sales.csv").open("a") as file:
+        file.write("007;;2025-03-01T09:00:00Z\n")
+    disorder, text, empty = result_of(HOURLY.replace("sum", "max"), "sales.csv")["warnings"]
+    assert "`lateness: 90m`" in disorder
+    assert "'cents' holds numbers as text" in text
+    assert "nullValues" in empty
+
+
+@pytest.mark.parametrize(
+    ("query", "config", "warning"),
+    [
+        (HOURLY.replace("sum", "max"), {}, "'cents' is text"),
+        (HOURLY.replace("sum(", "arg_max(shop, "), {}, "'cents' is text"),
+        (HOURLY.replace("sum(", "list(shop ORDER BY "), {}, "'cents' is text"),
+        ("FROM (SELECT cents AS c FROM input) WHERE c > '9'", {}, "'cents' is text"),
+        ("FROM input WHERE shop IS NULL", {}, "not NULL"),
+        ("FROM input WHERE shop IS NULL", {"nullValues": [""]}, ""),
+        ("FROM input WHERE cents > '9'", {"types": {"Cents": "integer"}}, ""),
+        ("FROM input WHERE cents::INT > '9' AND day > '2025-03-01'", {}, ""),
+        ("FROM (SELECT * REPLACE (cents::INT AS cents) FROM input) WHERE cents > '9'", {}, ""),
+    ],
+)
+def test_validate_warns_about_undeclared_csv_columns(query, config, warning):
+    source = FILES | {"config": {"path": "*.csv", "eventTime": "seen", **config}}
+    said = conveyor("validate", *manifest(source, stage(query), TABLE)).stderr
+    assert warning in said if warning else not said
+
+
 def test_sql_shows_the_rows_of_a_query_that_cannot_stream():
     done = conveyor("sql", "FROM input ORDER BY cents", "sales.csv", code=1)
     assert "007" in done.stdout
@@ -138,6 +192,17 @@ def test_sql_shows_the_rows_of_a_query_that_cannot_stream():
     ("words", "code", "message"),
     [
         (["SELECT cnets FROM input", "sales.csv"], 1, "line 1, column 8"),
+        (
+            [
+                HOURLY.replace("sum", "max")
+                .replace("AS hour", "AS shop")
+                .replace("ALL", "1, shop"),
+                "sales.csv",
+            ],
+            1,
+            "alias",
+        ),
+        (["FROM a", "a=sales.csv", "b=shops.csv"], 1, "does not read b"),
         (["FROM sales", "sales.csv"], 1, "NAME=FILE"),
         (["FROM input", "sales.csv", "--type", "Seen=integer"], 1, "sales.csv, line 2"),
         (["FROM input", "sales.csv", "--type", "cents=money"], 2, "not one of"),

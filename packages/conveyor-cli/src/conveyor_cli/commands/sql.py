@@ -16,6 +16,8 @@ from conveyor_raft.cli.lazy_group import examples
 from conveyor_sdk.queries.macros import MACROS
 
 _TABLE_ROWS = 40
+_DEAD_LETTERS = 7
+"""The exit code, as in `conveyor run`."""
 
 
 @click.command(
@@ -86,8 +88,9 @@ def sql(
     or a directory or pattern of such files.
 
     Columns have the types that the `files` source gives them, so CSV and Excel columns are text
-    unless you declare them. The sample is processed as a whole: no row is late, and a bad row is an
-    error rather than a dead letter. Exits with 1 if the query fails or cannot run on a stream.
+    unless you declare them. Bad rows and failed windows are listed as dead letters. No row is late,
+    but a warning says which `lateness` the sample needs. Exits with 1 if the query fails or cannot
+    run on a stream, and with 7 if there are dead letters.
     """
     if macros:
         click.echo(MACROS, nl=False)
@@ -109,5 +112,8 @@ def sql(
             click.echo("\n".join(["on a stream:", *query_lines(trial.description)]), err=True)
     else:
         print_data(trial.data(limit), "json" if form == "json" else "yaml")
+    trial.print_problems()
     if trial.rejection:
         raise CommandFailed(f"the query cannot run on a stream: {trial.rejection}")
+    if trial.dead_letters:
+        ctx.exit(_DEAD_LETTERS)

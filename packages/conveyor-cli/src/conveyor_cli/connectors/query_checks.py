@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from textwrap import indent
 
+from conveyor_connectors.files.row_settings import RowSettings
 from conveyor_operations.pipelines.queries import StageQuery, query_in
 from conveyor_registry.model import Graph, Pipeline, Problem, StageConnector, nearest
 from conveyor_registry.model.nested_config import path_of
@@ -14,6 +15,7 @@ from conveyor_sdk.queries.description import describe, inputs
 from conveyor_sdk.queries.errors import QueryError
 from conveyor_sdk.queries.plan import Input, Plan
 from conveyor_sdk.queries.planning import syntax
+from conveyor_sdk.queries.text_columns import null_tested_columns, ordered_columns
 
 _DATABASES = ("postgres", "mysql", "sqlite", "duckdb")
 _QUERY = ("query",)
@@ -44,6 +46,8 @@ def query_problems(
                 yield Problem.error(_QUERY, text)
             elif node.event_time and name in connectors:
                 yield from _event_time(query, node, name, connectors[name])
+        if len(upstream) == 1 and not query.references and upstream[0] in connectors:
+            yield from _text_columns(query, connectors[stage], upstream[0], connectors[upstream[0]])
         if "input" in streams and all(name in streams.keys() - {"input"} for name in upstream):
             text = "`input` would be empty, because the query reads every upstream stage by its ID"
             yield Problem.error(_QUERY, f"{text}; use one name for each")
@@ -101,6 +105,34 @@ def _event_time(
         yield _error(
             _at(query, _column(query, wanted), text, f"{remedy} `eventTime: {actual}` here.")
         )
+
+
+def _text_columns(
+    query: StageQuery, own: StageConnector, name: str, upstream: StageConnector
+) -> Iterator[Problem]:
+    """Warn where the undeclared columns of the only input behave unlike those of `read_csv`."""
+    config = upstream.config
+    form = config.get("format") or RowSettings().format_of(config.get("path", ""))
+    if upstream.name != "files" or form not in ("csv", "excel"):
+        return
+    paths = [path_of(key) for key in (*config, *own.config)]
+    typed = {str(path[1]).lower() for path in paths if path[0] == "types" and path[1:]}
+    typed |= {config.get(key, "").lower() for key in ("eventTime", "lineColumn")}
+    typed |= {"window_start", "window_end"}
+    for column in sorted(ordered_columns(query.query) - typed):
+        yield Problem.warning(
+            _QUERY,
+            f"column {column!r} is text, so the query orders '10' before '9'; declare it under "
+            f"`types` of stage {name!r}, as `text` if that is intended",
+        )
+    nulls = [one for key, one in config.items() if path_of(key)[0] == "nullValues"]
+    if form == "csv" and "" not in nulls:
+        for column in sorted(null_tested_columns(query.query) - typed):
+            yield Problem.warning(
+                _QUERY,
+                f"an empty cell of column {column!r} is '', not NULL; give stage {name!r} "
+                '`nullValues: [""]`, or declare the column under its `types`',
+            )
 
 
 def _upserts(key: tuple[str, ...], name: str, reader: StageConnector | None) -> Iterator[Problem]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import click
 import pyarrow as pa
@@ -19,9 +19,26 @@ from conveyor_connectors.validation import parse_config
 from conveyor_registry.model import DocumentRefused
 from conveyor_registry.model.nested_config import flatten
 from conveyor_sdk import Busy
+from conveyor_sdk.queries.running.inputs import with_event_time
+from conveyor_sdk.queries.running.names import spelled
 from conveyor_sdk.queries.sandbox import MEMORY_BYTES
 
 _NAMED = re.compile(r"([\w-]+)=(.+)", re.DOTALL)
+
+
+class Sample(NamedTuple):
+    """The rows of a stream or a table.
+
+    Attributes:
+        event_time: The column with the event times, if any.
+        bad_rows: Why the source would dead-letter each of the other rows.
+        is_csv: Whether any file is a CSV file, as far as its path or the settings tell.
+    """
+
+    rows: pa.Table
+    event_time: str | None
+    bad_rows: list[str]
+    is_csv: bool
 
 
 class Samples:
@@ -46,55 +63,77 @@ class Samples:
             raise click.UsageError("write --table NAME=FILE, with a name that no input has")
         self._paths = self.streams | self.references
         self._configs: dict[str, dict[str, Any]] = {name: {} for name in self._paths}
+        self._types: dict[str, dict[str, str]] = {name: {} for name in self._paths}
         for option in configs:
-            targets, text = self._targets(option, "=")
-            for config in targets:
-                config.update(_settings(text))
+            names, text = self._targets(option, "=")
+            for name in names:
+                self._configs[name].update(_settings(text))
         for option in types:
-            targets, text = self._targets(option, ".")
+            names, text = self._targets(option, ".")
             column, _, kind = text.rpartition("=")
             if not column:
                 raise click.UsageError(f"--type {option}: write it like cents=integer")
-            for config in targets:
-                config.update(flatten({"types": {column: kind.lower()}}))
+            for name in names:
+                self._types[name][column] = kind.lower()
         for option in times:
-            targets, column = self._targets(option, ".")
-            for config in targets:
-                config["eventTime"] = column
+            names, column = self._targets(option, ".")
+            for name in names:
+                self._configs[name]["eventTime"] = column
 
     def event_times(self) -> dict[str, str]:
         """Return the event-time columns that the options declare, by stream."""
         return {name: one for name in self.streams if (one := self._configs[name].get("eventTime"))}
 
-    def read(self, name: str, event_time: str | None = None) -> pa.Table:
-        """Read a stream or a table. `event_time` is the lower-case column that a plan assumes."""
-        config = self._configs[name]
-        rows = self._read(name, config)
-        for column in rows.column_names:
-            if column.lower() == event_time and "eventTime" not in config:
-                return self._read(name, config | {"eventTime": column})
-        return rows
+    def read(self, name: str, event_time: str | None = None) -> Sample:
+        """Read a stream or a table. `event_time` is the column that a plan assumes.
 
-    def _read(self, name: str, config: dict[str, Any]) -> pa.Table:
-        parts = []
+        As in SQL, options may name a column in any case, so a first pass finds the spellings.
+        """
+        config = dict(self._configs[name])
+        declared = config.pop("eventTime", "")
+        sample = self._read(name, config)
+        columns = sample.rows.column_names
+        types = {spelled(one, columns) or one: kind for one, kind in self._types[name].items()}
+        added = flatten({"types": types}) if types else {}
+        if time := spelled(declared or event_time or "", columns) or declared:
+            added["eventTime"] = time
+        return self._read(name, config | added) if added else sample
+
+    def _read(self, name: str, config: dict[str, Any]) -> Sample:
+        parts, bad_rows, is_csv = [], list[str](), False
         try:
             for path in self._paths[name]:
                 flat = config | {"path": path}
                 source = parse_config(FilesSource, flat, written=flat)
-                parts.append(read_files(source, Policy(read=("/",)), MEMORY_BYTES))
-            return pa.concat_tables(parts, promote_options="permissive")
+                is_csv |= source.format_of(path) == "csv"
+                parts.append(read_files(source, Policy(read=("/",)), MEMORY_BYTES, bad_rows.append))
+            rows = pa.concat_tables(parts, promote_options="permissive")
         except DocumentRefused as error:
             why = "; ".join(f"{one.where or 'config'}: {one.text}" for one in error.problems)
             raise click.UsageError(f"the settings of {name} are invalid: {why}") from None
         except (Busy, pa.ArrowException) as error:
-            hint = "correct the sample, or give settings of the `files` source with --config"
-            raise CommandFailed(str(error), next_move=hint) from None
+            raise _unreadable(str(error)) from None
+        if bad_rows and (name in self.references or not len(rows)):
+            raise _unreadable(bad_rows[0])
+        if time := config.get("eventTime"):
+            rows = with_event_time(rows, time)  # A file without rows has only text columns.
+        return Sample(rows, time, bad_rows, is_csv)
 
-    def _targets(self, option: str, separator: str) -> tuple[list[dict[str, Any]], str]:
+    def _targets(self, option: str, separator: str) -> tuple[list[str], str]:
         name, _, rest = option.partition(separator)
         if rest and name.lower() in self._configs:
-            return [self._configs[name.lower()]], rest
-        return [self._configs[stream] for stream in self.streams], option
+            return [name.lower()], rest
+        return list(self.streams), option
+
+
+def _unreadable(why: str) -> CommandFailed:
+    hint = "correct the sample, or give settings of the `files` source with --config"
+    if found := re.search(r"column '(.+?)': .*it has no offset", why):
+        hint = (
+            f"add --config '{{types: {{{found[1]}: {{type: time, timeZone: UTC}}}}}}', "
+            f"or for dates --type {found[1]}=date"
+        )
+    return CommandFailed(why, next_move=hint)
 
 
 def _by_name(arguments: Sequence[str]) -> dict[str, list[str]]:
