@@ -12,6 +12,8 @@ from conveyor_sdk.queries.errors import QueryError
 from conveyor_sdk.queries.plan import Input
 from conveyor_sdk.queries.running.flow import Flow
 from conveyor_sdk.queries.running.names import spelled
+from conveyor_sdk.queries.text_columns import order_warnings
+from conveyor_sdk.state.advice import warn_once
 from conveyor_sdk.state.name_kinds import RETRY_AFTER_S
 
 
@@ -42,6 +44,8 @@ def check_columns(flow: Flow, node: Input, table: pa.Table, before: Flow | None)
         Reject: It did fit before.
     """
     if (error := _misfit(flow)) is None:
+        for warning in order_warnings(flow.graph.plan.query, table):
+            warn_once((flow.graph.plan.query, warning), warning)
         return
     lacks_field = error.message.startswith("Could not find key")  # A later record may have it.
     if before is not None and not lacks_field and _misfit(before) is None:
