@@ -68,6 +68,7 @@ def test_an_edit_that_keeps_the_state(query, old, new):
         (JOIN, "1 hour", "2 hours", "2:00:00"),
         (NESTED, "sum(cents)", "sum(cents) / 100", "steps before"),
         (CONVERTED, "EUR", "USD", "steps before"),
+        ("SELECT count(doc.userid) FROM input", "userid", "userId", "aggregates"),
         (SWAPPED, "x AS a, y AS b", "x AS b, y AS a", "steps before"),
     ],
 )

@@ -9,7 +9,7 @@ from conveyor_sdk.queries.macros import MACROS, PARTIAL_MACROS
 from conveyor_sdk.queries.plan import Input, Rowwise, Running, Windowed
 from conveyor_sdk.queries.planning.declared import stage_plan
 from conveyor_sdk.queries.planning.planner import plan_query
-from conveyor_sdk.queries.planning.syntax import column, expression, render
+from conveyor_sdk.queries.planning.syntax import column, expression, fold, render
 
 HOUR = "time_bucket(INTERVAL '1 hour', seen)"
 FIRST = f"row_number() OVER (PARTITION BY {HOUR} ORDER BY id) = 1"
@@ -52,6 +52,10 @@ STATELESS = [
     "SELECT id, ARRAY(SELECT shop FROM shops ORDER BY 1), try(DATE 'never') FROM input",
 ]
 WINDOWED = [
+    "SELECT CAST(seen AS date), (info).x, count(*) FROM input GROUP BY seen::DATE, info.x",
+    "SELECT Échéance::DATE AS Été, sum(Ü.Änderung) FROM shops JOIN (SELECT seen AS Échéance, "
+    "id AS Änderung, shop FROM input) Ü USING (shop) GROUP BY Été",
+    "SELECT max(i.doc.K), max(i.doc.k) FROM input i JOIN shops USING (shop) GROUP BY seen::DATE",
     "SELECT strftime(seen, '%d.%m.%Y %H:00'), count(DISTINCT shop) FROM input GROUP BY ALL",
     "SELECT year(seen), month(seen), extract(day FROM seen), count(*) FROM input GROUP BY ALL",
     "SELECT strftime(seen::DATE, '%Y%m%d'), count(*) FROM input GROUP BY ALL",
@@ -151,7 +155,7 @@ def run_node(database, node):
         parts = [f"""WITH "{time.node}" AS ({rows} = '{key}') FROM ({sql})""" for [key] in keys]
     union = " UNION ALL ".join(f"({part})" for part in parts)
     database.execute(f'CREATE OR REPLACE TABLE "{node.name}" AS {union}')
-    names = {name.lower() for name in database.sql(f'FROM "{node.name}"').columns}
+    names = {fold(name) for name in database.sql(f'FROM "{node.name}"').columns}
     assert names >= node.times.keys()
     return names & node.absent
 
@@ -195,7 +199,7 @@ def test_a_column_that_hides_an_alias_is_detected(database, query):
 @pytest.mark.parametrize(
     "query",
     [
-        "SELECT born::DATE, count(*) FROM input GROUP BY 1",
+        "SELECT born::date, count(*) FROM input GROUP BY born::DATE",
         "SELECT hour(seen), count(*) FROM input GROUP BY 1 HAVING 3 < count(*)",
         "SELECT year(seen), month(born), day(seen), count(*) FROM input GROUP BY ALL",
         "SELECT strftime(seen, '%%Y-%m-%d'), count(*) FROM input GROUP BY 1",

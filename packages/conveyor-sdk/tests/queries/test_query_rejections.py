@@ -84,6 +84,7 @@ REJECTED = [
     ("FROM §sessions(input, seen, INTERVAL 1 HOUR)", "takes the arguments"),
 ]
 INVALID = [
+    ("SELECT seen::DATE d FROM input GROUP BY ALL QUALIFY §rank() OVER () = 1", "list the keys"),
     ("SELECT §lowr(shop) FROM input", 'Did you mean "lower"'),
     ("SELECT id§::INTEGR FROM input", "INTEGR does not exist"),
     ("SELECT seen + §INTERVAL '10 minuts' FROM input", "minuts"),

@@ -179,7 +179,7 @@ class _Composer:
         bucket, hours = chance.choice(list(buckets.items()))
         self.hours += _STEP_HOURS + hours * ("$w" in template)
         self.hours += _IN_UNITS_HOURS * ("date_diff" in template or "epoch(" in template)
-        bucket, out = self._chosen(bucket), chance.choice(["seen", "slot", '"Event time"'])
+        bucket, out = self._chosen(bucket), chance.choice(["seen", "slot", '"Écrit à"'])
         w, v = bucket.replace("@", t), bucket.replace("@", u)
         text = Template(template).substitute(values, a=a, named=a, b=b, t=t, u=u, w=w, v=v, out=out)
         return text, out

@@ -180,7 +180,9 @@ def _is_plain(item: syntax.Ast) -> bool:
 
 def _normal(sql: str) -> Any:
     """Return the tree of a statement, without positions and with lower-case column references."""
-    return syntax.transform(
-        syntax.statement(sql),
-        lambda part: {**part, "column_names": syntax.path(part)} if syntax.path(part) else None,
-    )
+
+    def folded(part: syntax.Ast) -> syntax.Ast | None:
+        names = syntax.path(part)  # A longer path may end in a JSON key, whose case matters.
+        return {**part, "column_names": names} if len(names) == 1 else None
+
+    return syntax.transform(syntax.statement(sql), folded)

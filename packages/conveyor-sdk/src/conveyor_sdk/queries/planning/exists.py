@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from conveyor_sdk.queries.planning import functions, scopes, syntax, windows
 from conveyor_sdk.queries.planning.graph import Relation
-from conveyor_sdk.queries.planning.syntax import Ast
+from conveyor_sdk.queries.planning.syntax import Ast, fold
 from conveyor_sdk.queries.planning.usage import Usage
 
 
@@ -45,7 +45,7 @@ def _filter(condition: Ast, outer: Ast) -> Ast | None:
     if query["type"] != "SELECT_NODE" or query["cte_map"]["map"] or windows.combines_rows(query):
         return None
     table, items, where = query["from_table"], query["select_list"], query["where_clause"]
-    aliases = {(item["alias"].lower(),) for item in items}
+    aliases = {(fold(item["alias"]),) for item in items}
     fits = (
         table["type"] == "BASE_TABLE"
         and where

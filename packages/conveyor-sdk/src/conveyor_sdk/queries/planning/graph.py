@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 
 from conveyor_sdk.queries.plan import Input, Node, Time
-from conveyor_sdk.queries.planning.syntax import Rejection
+from conveyor_sdk.queries.planning.syntax import Rejection, fold
 
 UNKNOWN = "*"
 """In a list of column names, any number of columns whose names depend on the data."""
@@ -105,7 +105,7 @@ class Graph:
         """Return the rows of an upstream stage."""
         name = f"$input_{stream}"
         times = self.event_times
-        if declared := (times if isinstance(times, str) else times.get(stream, "")).lower():
+        if declared := fold(times if isinstance(times, str) else times.get(stream, "")):
             self.declared_times[stream] = declared
 
         def follows(column: str) -> tuple[Clock, ...]:

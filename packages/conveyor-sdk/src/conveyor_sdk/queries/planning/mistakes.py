@@ -30,13 +30,14 @@ def check_grouped(select: Ast) -> None:
     """Reject an output column outside the keys and aggregates, once aliases are replaced."""
     if scopes.has_star(select):
         return
-    keys = {syntax.canonical(key) for key in select["group_expressions"]}
-
-    def omit(part: Ast) -> Ast | None:
-        return {} if functions.is_aggregate(part) or syntax.canonical(part) in keys else None
-
-    for reference in scopes.references(syntax.transform(select["select_list"], omit)):
+    items, keys = select["select_list"], select["group_expressions"]
+    outside = syntax.transform(items, lambda part: {} if functions.is_aggregate(part) else None)
+    for reference in scopes.references(outside):
+        # Only DuckDB knows whether two expressions of a column are the same key.
+        grouped = keys if reference in items else syntax.walk(keys)
         name, *fields = syntax.path(reference)
+        if any(name in syntax.path(key) for key in grouped):
+            continue
         # The parser takes keywords such as `current_user` for columns.
         if not (fields or functions.is_known(name) or name == select["from_table"]["alias"]):
             reason = f"{name} is neither in GROUP BY nor in an aggregate; add it to one of them"
@@ -48,6 +49,9 @@ def _check_clauses(select: Ast) -> None:
         raise Rejection(call, "WHERE cannot use OVER; use QUALIFY", rewrites.TOP)
     if select["qualify"] and not functions.window_functions(select):
         raise Rejection(select["qualify"], "QUALIFY needs a function with OVER; use WHERE")
+    if select["qualify"] and select["aggregate_handling"] == "FORCE_AGGREGATES":
+        reason = "DuckDB cannot combine QUALIFY with GROUP BY ALL; list the keys in GROUP BY"
+        raise Rejection(select["qualify"], reason)
 
 
 def _check_cast(cast: Ast) -> None:

@@ -13,7 +13,7 @@ from conveyor_sdk.queries.plan import Partials, Rowwise, Sessions, Time, Windowe
 from conveyor_sdk.queries.planning import functions, scopes, syntax
 from conveyor_sdk.queries.planning.graph import Clock, Graph
 from conveyor_sdk.queries.planning.partials import decompose, grouped
-from conveyor_sdk.queries.planning.syntax import Ast
+from conveyor_sdk.queries.planning.syntax import Ast, fold
 from conveyor_sdk.queries.planning.window_macros import BOUNDS, microseconds, sliding_call
 
 
@@ -51,7 +51,7 @@ def _with_panes(graph: Graph, node: Windowed) -> Windowed:
     keys = len(node.partials.keys)
     late = [item for item in start["select_list"][:keys] if _names(item) & {*BOUNDS}]
     early = [item for item in start["select_list"] if item not in late]
-    whole_rows = {one["from_table"]["alias"].lower() for one in (start, rows)}
+    whole_rows = {fold(one["from_table"]["alias"]) for one in (start, rows)}
     if (
         any(len(readers(one.name, graph.nodes.values())) != 1 for one in (read, macro))
         or scopes.has_star(rows["where_clause"])

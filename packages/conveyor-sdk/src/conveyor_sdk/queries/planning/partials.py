@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from conveyor_sdk.queries.plan import Partials
 from conveyor_sdk.queries.planning import functions, rewrites, syntax
-from conveyor_sdk.queries.planning.syntax import Ast, Rejection
+from conveyor_sdk.queries.planning.syntax import Ast, Rejection, fold
 
 _SELF_MERGING = ("sum", "min", "max", "any_value", "bool_and", "bool_or")
 _MERGES = {
@@ -77,7 +77,7 @@ class _Columns:
         self.start: list[Ast] = []
         self.merge: list[Ast] = []
         self._known: dict[str, Ast] = {}
-        self._aliases = {(item["alias"].lower(),) for item in items}
+        self._aliases = {(fold(item["alias"]),) for item in items}
         for group in groups:
             self._stored(group, "p")
 

@@ -71,7 +71,7 @@ def _plan(query: str, references: Iterable[str], graph: Graph) -> Plan:
     admission.check_expressions(tree)
     mistakes.check_query(tree)
     relations = Relations(graph)
-    tables = {name.lower(): functools.partial(syntax.table, name) for name in references}
+    tables = {syntax.fold(name): functools.partial(syntax.table, name) for name in references}
     result = relations.stream(relations.query(tree, tables, outermost=True))
     if result is None:
         raise Rejection(
@@ -86,12 +86,18 @@ def _plan(query: str, references: Iterable[str], graph: Graph) -> Plan:
     use_panes(graph)
     fuse(graph.nodes)
     nodes = tuple(
-        replace(node, columns=relations.usage.columns(name)) if isinstance(node, Input) else node
+        _with_columns(node, relations.usage.columns(name)) if isinstance(node, Input) else node
         for name, node in graph.nodes.items()
     )
     key = result.upsert_key
     record_key = key[0].lower() if key and len(key) == 1 else ""
     return Plan(query, nodes, record_key, event_time, key, graph.declared_times)
+
+
+def _with_columns(node: Input, used: frozenset[str] | None) -> Input:
+    """Complete an input. The stage matches its columns with `str.lower`, also beyond ASCII."""
+    columns = used and frozenset(map(str.lower, used))
+    return replace(node, columns=columns, event_time=node.event_time and node.event_time.lower())
 
 
 def _event_time(graph: Graph, result: Relation) -> str:

@@ -22,7 +22,7 @@ from conveyor_sdk.queries.planning.exists import as_joins
 from conveyor_sdk.queries.planning.graph import UNKNOWN, Clock, Graph, Relation
 from conveyor_sdk.queries.planning.joins import plan_join
 from conveyor_sdk.queries.planning.scopes import Block
-from conveyor_sdk.queries.planning.syntax import Ast, Rejection
+from conveyor_sdk.queries.planning.syntax import Ast, Rejection, fold
 from conveyor_sdk.queries.planning.unions import plan_union
 from conveyor_sdk.queries.planning.upserts import plan_over_upserts, require_final
 from conveyor_sdk.queries.planning.usage import Usage
@@ -56,7 +56,7 @@ class Relations:
         """Plan a query, and return it as a table."""
         for entry in query["cte_map"]["map"]:
             plan = functools.partial(self._common_table, entry["value"], tables)
-            tables = {**tables, entry["key"].lower(): functools.cache(plan)}
+            tables = {**tables, fold(entry["key"]): functools.cache(plan)}
         query = {**query, "cte_map": {"map": []}}
         if query["type"] == "SELECT_NODE":
             query = as_joins(query, lambda one: self.stream(self._named(one, tables)), self.usage)
@@ -88,7 +88,7 @@ class Relations:
             return syntax.subquery(_everything(syntax.aliased(table, "renamed")))
         name = query["cte_name"]
         recursion = Rejection(query, "a recursive query cannot read a stream", rewrites.SERIES)
-        query = self._static(query, {**tables, name.lower(): lambda: syntax.table(name)}, recursion)
+        query = self._static(query, {**tables, fold(name): lambda: syntax.table(name)}, recursion)
         entry = {"key": name, "value": {**definition, "query_node": query}}
         return syntax.subquery({**_everything(syntax.table(name)), "cte_map": {"map": [entry]}})
 
@@ -161,7 +161,7 @@ class Relations:
         if self.stream(planned) or kind in ("BASE_TABLE", "SUBQUERY"):
             count = sum(each.startswith("unnamed_subquery") for each in neighbours)
             alias = alias or name or f"unnamed_subquery{count + 1 if count else ''}"
-        neighbours.add(alias.lower())
+        neighbours.add(fold(alias))
         return {**planned, **_place(table), "alias": alias}
 
     def _join(self, join: Ast, tables: Tables, neighbours: set[str]) -> Ast:
@@ -175,12 +175,12 @@ class Relations:
         name = ".".join(table["qualified_name"]["path"])
         if table["at_clause"]:
             raise Rejection(table, "a table has no earlier versions; remove AT")
-        if name.lower() in tables:
-            return tables[name.lower()]()
+        if fold(name) in tables:
+            return tables[fold(name)]()
         if any(character in name for character in "./\\:*$"):
             reason = f"a query cannot open the file or database table {name}; {_DECLARE}"
             raise Rejection(table, reason, rewrites.LOOKUP)
-        return syntax.table(self.graph.input(name.lower()).name)
+        return syntax.table(self.graph.input(fold(name)).name)
 
     def _function(self, table: Ast, tables: Tables) -> Ast:
         call = table["function"]
@@ -219,7 +219,7 @@ class Relations:
             raise Rejection(pivot, reason, rewrites.PIVOT)
         made = [name for part in syntax.walk(pivot) for name in part.get("unpivot_names", ())]
         planned["column_name_alias"] = []
-        return self._reshaped(source, planned, (UNKNOWN,), {name.lower(): "" for name in made})
+        return self._reshaped(source, planned, (UNKNOWN,), {fold(name): "" for name in made})
 
     def _renamed(self, table: Ast, names: list[str]) -> Ast:
         """Apply the column names of `AS t(a, b)`."""
@@ -228,7 +228,7 @@ class Relations:
         if source is None or not names:
             return renamed if names else table
         known = (*source.columns, UNKNOWN).index(UNKNOWN)
-        new = [name.lower() for name in names]
+        new = [fold(name) for name in names]
         origins = dict.fromkeys(new, "") | dict(zip(new, source.columns[:known], strict=False))
         rest = source.columns[len(new) :] if len(new) <= known else (UNKNOWN,)
         return self._reshaped(source, renamed, (*new, *rest), origins)

@@ -7,7 +7,7 @@ from conveyor_sdk.queries.planning import functions, rewrites, syntax
 from conveyor_sdk.queries.planning.graph import Graph, Relation
 from conveyor_sdk.queries.planning.partials import split
 from conveyor_sdk.queries.planning.scopes import Block
-from conveyor_sdk.queries.planning.syntax import Ast, Rejection
+from conveyor_sdk.queries.planning.syntax import Ast, Rejection, fold
 
 _WITH_WINDOW = rewrites.GROUPED.replace("sum(cents) AS cents", "median(cents), count(DISTINCT id)")
 _NESTED = ("list_value", "struct_pack", "row", "map")
@@ -49,14 +49,14 @@ def plan_running(graph: Graph, block: Block) -> Relation:
 def _key(select: Ast) -> tuple[str, ...]:
     """Return the output column of each expression in GROUP BY."""
     names = {syntax.canonical(one): syntax.output_name(one) for one in select["select_list"][::-1]}
-    columns = [syntax.output_name(one).lower() for one in select["select_list"]]
+    columns = [fold(syntax.output_name(one)) for one in select["select_list"]]
     key = []
     for group in select["group_expressions"]:
         if syntax.function_name(group) in _NESTED:
             reason = "the key of an upsert cannot be a list, a struct or a map; group by its fields"
             raise Rejection(group, reason, rewrites.TOTALS)
         if name := names.get(syntax.canonical(group)):
-            if columns.count(name.lower()) > 1:
+            if columns.count(fold(name)) > 1:
                 reason = f"the results are upserts by {name}, but two columns have that name"
                 raise Rejection(group, f"{reason}; rename one with AS")
             key.append(name)
@@ -77,7 +77,7 @@ def _check_stays_true(condition: Ast, select: Ast) -> None:
             _check_stays_true(child, select)
         return
     aliases: dict[tuple[str, ...], Ast] = {
-        (item["alias"].lower(),): item for item in select["select_list"]
+        (fold(item["alias"]),): item for item in select["select_list"]
     }
     expanded = syntax.transform(
         condition, lambda one: one if functions.is_aggregate(one) else aliases.get(syntax.path(one))

@@ -15,7 +15,7 @@ from typing import Any
 from conveyor_sdk.queries.plan import Rowwise
 from conveyor_sdk.queries.planning import clocks, functions, syntax
 from conveyor_sdk.queries.planning.graph import UNKNOWN, Clock, Follows, Graph, Relation
-from conveyor_sdk.queries.planning.syntax import Ast
+from conveyor_sdk.queries.planning.syntax import Ast, fold
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -107,7 +107,7 @@ class Block:
         early = [self.select[clause] for clause in ("where_clause", "group_expressions")]
         early += functions.aggregates(self.select)
         columns |= {syntax.path(each)[0] for each in references(early)} & {
-            item["alias"].lower()
+            fold(item["alias"])
             for item in self.select["select_list"]
             if functions.aggregates(item) or functions.window_functions(item)
         }
@@ -116,8 +116,8 @@ class Block:
         found: dict[str, Ast] = {}
         for item in self.select["select_list"]:
             columns |= {syntax.path(each)[0] for each in references(item)} - found.keys()
-            if item["alias"] and item["alias"].lower() not in columns and not has_star(item):
-                found[item["alias"].lower()] = syntax.bounded(_substitute(item, found, set()))
+            if item["alias"] and fold(item["alias"]) not in columns and not has_star(item):
+                found[fold(item["alias"])] = syntax.bounded(_substitute(item, found, set()))
         return found
 
     def without_aliases(self, tree: Any, used: set[str]) -> Any:
@@ -125,7 +125,7 @@ class Block:
         direct: set[str] = set()
         tree = syntax.bounded(_substitute(tree, self.aliases, direct))
         for item in reversed(self.select["select_list"]):
-            if item["alias"].lower() in direct:
+            if fold(item["alias"]) in direct:
                 direct |= {syntax.path(each)[0] for each in references(item)} & self.aliases.keys()
         used |= direct
         return tree
@@ -179,9 +179,9 @@ class Block:
             if has_star(item) or functions.is_unnest(item):
                 yield Output(UNKNOWN, item)  # UNNEST of a struct returns its fields.
             else:
-                yield Output(syntax.output_name(item).lower(), item)
+                yield Output(fold(syntax.output_name(item)), item)
             return
-        prefix = item["relation_name"].lower()
+        prefix = fold(item["relation_name"])
         tables = [each for each in self.sources if each.visible and prefix in ("", each.alias)]
         if not tables:
             yield Output(UNKNOWN, item)
@@ -257,22 +257,22 @@ def _prefixes(star: Ast) -> tuple[str, str]:
 
 def _renames(star: Ast, alias: str | None = None) -> dict[str, str]:
     return {
-        entry["key"]["column"].lower(): entry["value"].lower()
+        fold(entry["key"]["column"]): fold(entry["value"])
         for entry in star["rename_list"]
-        if alias is None or entry["key"]["table"].lower() in ("", alias)
+        if alias is None or fold(entry["key"]["table"]) in ("", alias)
     }
 
 
 def _copied(star: Ast, source: Source, column: str) -> Output | None:
     """Return what a star makes of a table's column, or None if it leaves the column out."""
-    excluded = [name.lower() for name in star["exclude_list"]] + [
-        entry["column"].lower()
+    excluded = [fold(name) for name in star["exclude_list"]] + [
+        fold(entry["column"])
         for entry in star["qualified_exclude_list"]
-        if entry["table"].lower() == source.alias
+        if fold(entry["table"]) == source.alias
     ]
     if column in excluded or (column in source.merged and not star["relation_name"]):
         return None
-    replaced = {entry["key"].lower(): entry["value"] for entry in star["replace_list"]}
+    replaced = {fold(entry["key"]): entry["value"] for entry in star["replace_list"]}
     value = replaced.get(column) or syntax.column(source.alias, column)
     return Output(_renames(star, source.alias).get(column, column), value, source)
 
@@ -281,12 +281,12 @@ def _sources(graph: Graph, table: Ast) -> list[Source]:
     if table["type"] != "JOIN":
         name = table.get("table_name") or table.get("function", {}).get("function_name", "")
         relation = graph.relations.get(name)
-        named = tuple(each.lower() for each in table.get("column_name_alias", ()))
+        named = tuple(fold(each) for each in table.get("column_name_alias", ()))
         columns = relation.columns if relation else (*named, UNKNOWN)
-        return [Source((table["alias"] or name).lower(), table, relation, columns)]
+        return [Source(fold(table["alias"] or name), table, relation, columns)]
     left, right = _sources(graph, table["left"]), _sources(graph, table["right"])
     kind = table["join_type"]
-    merged = {name.lower() for name in table["using_columns"]}
+    merged = {fold(name) for name in table["using_columns"]}
     if table["ref_type"] == "NATURAL":
         merged = {name for source in left for name in source.columns}
     if kind in ("RIGHT", "FULL", "OUTER"):

@@ -144,7 +144,7 @@ def _flatten(block: Block, rest: Ast) -> tuple[Ast, list[Ast]]:
         source = block.qualifier(reference)
         if source is None:
             return None
-        table, name, *fields = syntax.path(reference)
+        (table, name), fields = syntax.path(reference)[:2], reference["column_names"][2:]
         extra[f"{table}.{name}"] = syntax.column(table, name)
         return {**reference, "column_names": [f"{table}.{name}", *fields]}
 
@@ -192,7 +192,7 @@ def _needed(block: Block, rest: Ast, assumed: set[str], extra: list[Ast]) -> lis
         return [*map(syntax.column, sorted(certain)), *extra] or [syntax.expression('1 AS "$row"')]
     # COLUMNS fails unless at least one column matches.
     present = (certain - rows) or {syntax.path(item)[1] for item in extra[:1]}
-    listed = ", ".join(map(syntax.string, sorted(present | doubtful)))
+    listed = ", ".join(f"lower({syntax.string(name)})" for name in sorted(present | doubtful))
     star = syntax.expression(f"COLUMNS(lambda c: lower(c) IN ({listed}))" if present else "*")
     return [star, *map(syntax.column, sorted(rows)), *extra]
 

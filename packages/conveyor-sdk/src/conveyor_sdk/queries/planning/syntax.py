@@ -62,6 +62,11 @@ def ask(sql: str) -> list[tuple[Any, ...]]:
         return _connection().execute(sql).fetchall()
 
 
+def fold(name: str) -> str:
+    """Return a name in lower case. DuckDB ignores the case only of ASCII letters."""
+    return name.encode().lower().decode()
+
+
 def quote(name: str) -> str:
     """Return `name` as a SQL identifier."""
     return '"' + name.replace('"', '""') + '"'
@@ -164,7 +169,9 @@ def canonical(tree: Any) -> str:
 
     def strip(part: Ast) -> Ast:
         if names := path(part):
-            return {"column": names}
+            return {"column": [names[0], *part["column_names"][1:]]}  # JSON keys have a case.
+        if "type_name" in part:
+            part = {**part, "type_name": fold(part["type_name"]), "qualified_name": None}
         return {key: transform(item, strip) for key, item in part.items() if key not in _SPELLING}
 
     return json.dumps(transform(tree, strip), sort_keys=True)
@@ -174,7 +181,7 @@ def path(part: Ast) -> tuple[str, ...]:
     """Return the lower-case parts of a column reference, or nothing for any other object."""
     if part.get("class") != "COLUMN_REF":
         return ()
-    return tuple(name.lower() for name in part["column_names"])
+    return tuple(map(fold, part["column_names"]))
 
 
 def function_name(part: Ast) -> str:
@@ -201,7 +208,7 @@ def cast_type(part: Ast) -> str:
 
 def table_alias(part: Ast) -> str:
     """Return the lower-case name by which a query refers to a table."""
-    return str(part.get("alias") or part.get("table_name", "")).lower()
+    return fold(part.get("alias") or part.get("table_name", ""))
 
 
 def is_constant(tree: Ast) -> bool:

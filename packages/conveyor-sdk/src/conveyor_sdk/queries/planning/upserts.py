@@ -5,7 +5,7 @@ from __future__ import annotations
 from conveyor_sdk.queries.planning import functions, rewrites, scopes, syntax, windows
 from conveyor_sdk.queries.planning.graph import Relation
 from conveyor_sdk.queries.planning.scopes import Block
-from conveyor_sdk.queries.planning.syntax import Ast, Rejection
+from conveyor_sdk.queries.planning.syntax import Ast, Rejection, fold
 
 
 def _retraction(at: Ast) -> Rejection:
@@ -36,7 +36,7 @@ def plan_over_upserts(block: Block) -> Relation:
     if len(block.sources) > 1 or multiplies or windows.combines_rows(select):
         raise _retraction(select["from_table"])
     assert source.relation is not None
-    key = [name.lower() for name in source.relation.upsert_key or ()]
+    key = [fold(name) for name in source.relation.upsert_key or ()]
 
     def column(part: Ast) -> str:
         return ".".join(syntax.path(part)[1 if block.qualifier(part) else 0 :])

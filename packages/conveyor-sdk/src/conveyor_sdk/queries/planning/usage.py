@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from conveyor_sdk.queries.planning import scopes, syntax
 from conveyor_sdk.queries.planning.graph import UNKNOWN, Relation
 from conveyor_sdk.queries.planning.scopes import Block
+from conveyor_sdk.queries.planning.syntax import fold
 
 
 class Usage:
@@ -25,7 +26,7 @@ class Usage:
 
     def read(self, relation: Relation, names: Iterable[str]) -> None:
         """Record names as read from `relation`, and from the nodes whose columns it copies."""
-        lowered = {name.lower() for name in names}
+        lowered = {fold(name) for name in names}
         self._names[relation.name] |= lowered
         for node in self._copied[relation.name]:
             # DuckDB calls a second column `x` of a subquery `x_1`.
@@ -52,7 +53,7 @@ class Usage:
                 path, table = syntax.path(part), block.qualifier(part)
                 names += path[:1] if table is None else path[1:2] if table is source else ()
                 names += part.get("using_columns", ())
-                inner_star = part.get("relation_name", "").lower() == source.alias
+                inner_star = fold(part.get("relation_name", "")) == source.alias
                 if path == (source.alias,) or (inner_star and part not in plain):
                     names.append(UNKNOWN)
                 elif part.get("relation_name") and not inner_star:

@@ -15,7 +15,7 @@ from conveyor_sdk.queries.planning.graph import UNKNOWN, Clock, Relation
 from conveyor_sdk.queries.planning.partials import decompose
 from conveyor_sdk.queries.planning.running import plan_running
 from conveyor_sdk.queries.planning.scopes import Block
-from conveyor_sdk.queries.planning.syntax import Ast, Rejection
+from conveyor_sdk.queries.planning.syntax import Ast, Rejection, fold
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,7 +150,7 @@ def _others(block: Block) -> Iterator[_Combination]:
 
 def _rewrite(block: Block, call: Ast) -> str:
     """Return the example that is closest to the purpose of a call with OVER."""
-    name = call["function_name"].lower()
+    name = fold(call["function_name"])
     if name in ("lag", "lead"):
         return rewrites.PREVIOUS
     if call["type"] == "WINDOW_AGGREGATE":
@@ -170,7 +170,7 @@ def _check(select: Ast) -> str:
     for call in calls:
         parts = syntax.walk(list(call.values()), lambda part: "class" not in part)
         values += [part for part in parts if "class" in part]
-    aliases = {(item["alias"].lower(),) for item in select["select_list"]}
+    aliases = {(fold(item["alias"]),) for item in select["select_list"]}
     aliases -= {syntax.path(each) for each in scopes.references(select["select_list"])}
     fallible = {
         syntax.canonical(value): value
