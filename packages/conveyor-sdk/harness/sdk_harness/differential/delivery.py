@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, nullcontext
@@ -192,7 +193,11 @@ class Delivery:
             return len(sent.record.skipped_rows) < len(sent.events)
         if "must be retried first" in failure.reason:
             return True
-        if any(words in failure.reason for words in _REJECTIONS):
+        # Without rows or declared types, the columns that `*` takes from a stream are unknown.
+        is_known = self._inputs.declares_types or self._started >= {*self._query.streams}
+        needs_types = not is_known and re.search(r"^SELECT \* FROM .* JOIN", self._query.text, re.M)
+        accepted = (*_REJECTIONS, "declare the input's columns") if needs_types else _REJECTIONS
+        if any(words in failure.reason for words in accepted):
             raise QueryError(failure.reason)
         is_rejected = failure.kind == record_pb2.FAILURE_KIND_REJECT and sent.events
         assert is_rejected, f"the call fails: {failure.reason}\n{failure.detail}"
