@@ -45,7 +45,8 @@ def with_event_time(table: pa.Table, column: str) -> pa.Table:
 
 def is_used(node: Input, column: str) -> bool:
     """Whether a column can affect the query."""
-    return node.columns is None or column.lower() in {*node.columns, *node.absent, node.event_time}
+    names = [*(node.columns or ()), *node.absent, node.event_time or ""]
+    return node.columns is None or bool(spelled(column, names))
 
 
 def pruned(node: Input, table: pa.Table, former: pa.Schema | None = None) -> pa.Table:
