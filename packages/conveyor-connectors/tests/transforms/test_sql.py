@@ -105,6 +105,7 @@ spec:
 """
 
 
+@pytest.mark.long
 def test_a_joined_stream_may_omit_a_field_that_is_declared_for_it(shops):
     Path("pipeline.yaml").write_text(TWO_STREAMS)
     rows = [{"id": 1, "seen": "2026-01-01T00:00:00Z"}]

@@ -133,29 +133,34 @@ def test_a_malformed_record_is_one_dead_letter(declare: Declare, value: str, siz
     assert (sum(found) if value == "n.a" else found[-1]) == len(MALFORMED)
 
 
+@pytest.mark.long
 def test_a_rejected_record_leaves_no_column_behind(declare: Declare) -> None:
     stage = declare("FROM input WHERE n::INT > 0")
     response = call(stage, 0, row({"n": "x", "extra": 1}), row({"n": "1"}))
     assert [one.payload for one in response.records] == [b'{"n":"1"}']
 
 
+@pytest.mark.long
 def test_a_record_without_a_nested_field_is_not_blamed(declare: Declare) -> None:
     stage = declare("SELECT n.b AS v FROM input")
     assert values(call(stage, 0, row({"n": None}))) == [None]
     assert "`types`" in stop_reason(call(stage, 0, row({"n": {"a": 1}})))
 
 
+@pytest.mark.long
 def test_a_column_of_nulls_keeps_its_type(declare: Declare) -> None:
     tables = columns(day=[date(2024, 1, 1)]), columns(day=[None])
     assert values(call(declare("SELECT year(day) AS v FROM input"), 0, *tables)) == [2024, None]
 
 
+@pytest.mark.long
 def test_declared_columns_are_in_their_order(declare: Declare) -> None:
     stage = declare("FROM input", schema=pa.schema({"b": "int64", "a": "int64"}))
     (result,) = call(stage, 0, row({"c": 3, "A": 1})).records
     assert result.payload == b'{"b":null,"a":1,"c":3}'
 
 
+@pytest.mark.long
 def test_an_event_time_without_an_offset_is_in_the_stages_zone(declare: Declare) -> None:
     stage = declare(HOURLY, time_zone="Europe/Berlin")
     rows = [row({"seen": seen, "n": 1}) for seen in ("2024-07-01 14:05:00", "soon")]
@@ -163,6 +168,7 @@ def test_an_event_time_without_an_offset_is_in_the_stages_zone(declare: Declare)
     assert values(call(stage, 60, record(60))) == [3]
 
 
+@pytest.mark.long
 def test_doubtful_guesses_are_logged(declare: Declare, caplog: pytest.LogCaptureFixture) -> None:
     stage, first, second = declare(HOURLY), record(0, n=1), record(0, n=1.5)
     first.event_time.FromDatetime(at(1))
@@ -192,6 +198,7 @@ def test_results_may_be_much_larger_than_their_table(declare: Declare) -> None:
     assert values(call(stage, 0, table((0, "x" * 8_000)))) == list(range(2_000))
 
 
+@pytest.mark.long
 def test_a_nested_tuple_does_not_become_a_struct_between_steps(declare: Declare) -> None:
     query = f"SELECT v::VARCHAR AS v FROM ({HOURLY.replace('sum(n)', 'list((n, n))')})"
     assert "has a tuple" in stop_reason(call(declare(query), 0, table((0, 1))))
