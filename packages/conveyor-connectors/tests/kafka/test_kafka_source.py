@@ -37,6 +37,18 @@ def test_a_corrupt_message_is_one_dead_letter_and_a_tombstone_is_marked(kafka, t
 
 
 @pytest.mark.long
+def test_a_field_can_be_the_event_time(kafka, tmp_path):
+    topic, config = new_topic(kafka)
+    values = [b' {"seen": "1970-01-01T01:01:00+01:00"}', b'{"seen": 61}', b'{"seen": null}', None]
+    clients.produce(kafka.servers, topic, values, timestamp=NOW_MS)
+    found = read_source(KafkaSource, config | {"eventTime": "seen"}, tmp_path)
+    assert [one.event_time.seconds for one in found.records] == [60, 61, NOW.timestamp()]
+    (letter,) = found.dead_letters
+    assert letter.payload == values[2]
+    assert "the event time 'seen'" in letter.reason
+
+
+@pytest.mark.long
 def test_it_starts_at_a_time_and_seeks_to_one(kafka, tmp_path):
     topic, config = new_topic(kafka, 2)
     for age in (30, 20, 10):

@@ -13,11 +13,22 @@ from typing import TYPE_CHECKING, TypeVar
 import msgspec
 
 from conveyor_connectors.column_types import HEADER
+from conveyor_connectors.http.bodies import record_of
 from conveyor_connectors.kafka.decoding import Decoder
 from conveyor_connectors.kafka.group import Group
 from conveyor_connectors.kafka.registry import Registry
 from conveyor_connectors.stage import Stage
-from conveyor_sdk import Advance, Backlog, Busy, Context, Record, Source, Unreadable, source
+from conveyor_sdk import (
+    Advance,
+    Backlog,
+    Busy,
+    CodecError,
+    Context,
+    Record,
+    Source,
+    Unreadable,
+    source,
+)
 from conveyor_sdk.readers.kafka.client import Client
 from conveyor_sdk.readers.kafka.records import EPOCH, MILLISECOND, RecordMaker
 from conveyor_sdk.readers.kafka.topic import KafkaTopic
@@ -40,6 +51,7 @@ class Reading:
     watch: bool
     skips_tombstones: bool
     group: str
+    event_time: str | None = None
 
 
 class TopicReader:
@@ -149,6 +161,8 @@ class TopicReader:
             part = "value"
             if self._values is not None and (value or message.value() is not None):
                 value, columns = self._values.decode(value)
+                if self._reading.event_time:
+                    _assign(record, "event_time", _time_in(value, self._reading.event_time))
         except ValueError as error:
             place = f"{self._reading.topic}, partition {message.partition()}"
             return Unreadable(
@@ -162,6 +176,13 @@ class TopicReader:
         if columns:
             record.headers[HEADER] = columns  # type: ignore[index]
         return record
+
+
+def _time_in(value: bytes, field: str) -> datetime | None:
+    try:
+        return record_of(value.lstrip(), None, field).event_time
+    except CodecError as error:
+        raise ValueError(f"is invalid: {error}") from None
 
 
 def _as_key(text: bytes) -> bytes:

@@ -64,6 +64,10 @@ class KafkaSource(ClusterSettings, Connector):
     """The format of the keys. A decoded key is its JSON, without quotes if it is a string."""
     registry: RegistrySettings | None = None
     """The schema registry, for `avro` and `protobuf`."""
+    event_time: str | None = None
+    """The field that holds a record's event time, which the watermark follows: ISO 8601 with an
+    offset, or Unix seconds. Defaults to the message's timestamp.
+    """
     start: Start = "earliest"
     """Where to begin at the first run: `earliest`, `latest`, or a time like `2026-01-31T12:00:00Z`.
     `latest` records the ends of the partitions in `group`, and reads partitions that are added
@@ -89,6 +93,12 @@ class KafkaSource(ClusterSettings, Connector):
                 raise ValueError(f"{kind} needs a schema registry; add registry: {{url: ...}}")
         return self
 
+    @model_validator(mode="after")
+    def _check_event_time(self) -> Self:
+        if self.event_time and self.format == "raw":
+            raise ValueError("a raw message has no fields; remove eventTime, or set format")
+        return self
+
     def build(self, stage: Stage) -> Source:
         """Return the source."""
         from conveyor_connectors.kafka.reading import Reading, TopicReader  # noqa: PLC0415
@@ -102,6 +112,7 @@ class KafkaSource(ClusterSettings, Connector):
             watch=self.watch,
             skips_tombstones=self.tombstones == "skip",
             group=self._group(stage),
+            event_time=self.event_time,
         )
         registry = None if self.registry is None else Registry(self.registry, stage.policy)
         return TopicReader(reading, self.client(stage, self.options), registry, stage).service()
