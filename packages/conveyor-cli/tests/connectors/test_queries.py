@@ -58,6 +58,7 @@ def manifest(*stages, services=()):
         ([stage(HOURLY, eventTime={"other": "seen"})], ["declared for other"]),
         ([stage(HOURLY, "first"), stage(HOURLY)], ["follows 'hour'"]),
         ([stage(RUNNING)], ["`mode: upsert` and `key: [shop]`"]),
+        ([stage("FROM input", "first"), stage(RUNNING)], ["{from: sales, to: first, order: key}"]),
         ([stage(RUNNING, "first"), stage("FROM input WHERE x")], ["cannot retract"]),
     ],
 )
@@ -76,6 +77,19 @@ def test_a_window_needs_the_sources_event_time():
 )
 def test_validate_accepts(query):
     assert not conveyor("validate", *manifest(FILES, stage(query), TABLE)).stderr
+
+
+def test_validate_warns_if_a_window_follows_kafkas_timestamps():
+    config = {"brokers": "127.0.0.1:9092", "topic": "sales"}
+    stages = ({"id": "sales", "source": "connector/kafka", "config": config}, stage(HOURLY), TABLE)
+    assert "message timestamps" in conveyor("validate", *manifest(*stages)).stderr
+    config["eventTime"] = "seen"
+    assert not conveyor("validate", *manifest(*stages)).stderr
+
+
+def test_a_stage_may_read_upserts_as_new_rows():
+    stages = stage(RUNNING, "first"), stage("FROM input WHERE x", changes="append")
+    assert not conveyor("validate", *manifest(FILES, *stages, TABLE)).stderr
 
 
 def test_validate_warns_without_duckdb(monkeypatch):
@@ -209,6 +223,7 @@ def test_sql_shows_the_rows_of_a_query_that_cannot_stream():
         (["FROM input", "sales.csv", "--config", "{"], 2, "expected parsing settings"),
         (["FROM input", "sales.csv", "--time-zone", "Mars"], 1, "time zone"),
         (["FROM input", "absent.csv"], 2, "no local file"),
+        (["FROM a_b", "a_b=sales.csv"], 2, "cannot be a stage ID"),
         (["FROM input"], 2, "give a query and a file"),
     ],
 )

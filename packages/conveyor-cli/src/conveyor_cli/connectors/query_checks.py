@@ -8,7 +8,7 @@ from textwrap import indent
 
 from conveyor_connectors.files.row_settings import RowSettings
 from conveyor_operations.pipelines.queries import StageQuery, query_in
-from conveyor_registry.model import Graph, Pipeline, Problem, StageConnector, nearest
+from conveyor_registry.model import Edge, Graph, Pipeline, Problem, StageConnector, nearest
 from conveyor_registry.model.nested_config import path_of
 from conveyor_sdk.errors import DefinitionError
 from conveyor_sdk.queries.description import describe, inputs
@@ -57,6 +57,9 @@ def query_problems(
     if plan.upsert_key is not None:
         for edge in graph.outgoing(stage):
             yield from _upserts(plan.upsert_key, edge.to_stage, connectors.get(edge.to_stage))
+            reader = connectors.get(edge.to_stage)
+            if reader and reader.name in _DATABASES:
+                yield from _order(graph, edge)
             if edge.when or edge.slow == "drop":
                 text = f"the edge to {edge.to_stage!r} may skip the latest upsert of a key"
                 yield Problem.warning(_QUERY, f"{text}; remove its `when` or `slow: drop`")
@@ -91,6 +94,11 @@ def _event_time(
         if not actual:
             text = f"{needs}, but the watermark of source {name!r} follows the time of reading"
             yield _error(_at(query, _column(query, wanted), text, f"{remedy}."))
+    elif upstream.kind == "Source" and upstream.name == "kafka":
+        remedy = f"Set `eventTime: {wanted}` on stage {name!r}"
+        if not actual and not query.event_time:
+            text = f"{needs}, but the watermark of source {name!r} follows message timestamps"
+            yield Problem.warning(_QUERY, f"{text}. {remedy}")
     elif plan := _plan_of(upstream):
         remedy, actual = f"Select {wanted} first in stage {name!r}", plan.event_time
     else:
@@ -116,7 +124,7 @@ def _text_columns(
     if upstream.name != "files" or form not in ("csv", "excel"):
         return
     paths = [path_of(key) for key in (*config, *own.config)]
-    typed = {str(path[1]).lower() for path in paths if path[0] == "types" and path[1:]}
+    typed = {str(one).lower() for path in paths if path[0] == "types" for one in path[1:]}
     typed |= {config.get(key, "").lower() for key in ("eventTime", "lineColumn")}
     typed |= {"window_start", "window_end"}
     for column in sorted(ordered_columns(query.query) - typed):
@@ -144,6 +152,8 @@ def _upserts(key: tuple[str, ...], name: str, reader: StageConnector | None) -> 
         if reader.config.get("mode") != "upsert" or its_key != set(map(str.lower, key)):
             remedy = f"give sink {name!r} `mode: upsert` and `key: [{', '.join(key)}]`"
             yield Problem.error(_QUERY, f"{emits}; {remedy}, or also group by a time_bucket")
+    elif reader and reader.name == "sql" and reader.config.get("changes") == "append":
+        return
     elif (plan := _plan_of(reader)) and (
         describe(plan)[0].kind != "stateless"
         or any(part.get("where_clause") for part in syntax.walk(syntax.parse(plan.query)))
@@ -153,6 +163,20 @@ def _upserts(key: tuple[str, ...], name: str, reader: StageConnector | None) -> 
     else:
         rule = "the greatest `conveyor-upsert-version` header of a key is current"
         yield Problem.warning(_QUERY, f"{emits}; stage {name!r} receives them all, and {rule}")
+
+
+def _order(graph: Graph, last: Edge) -> Iterator[Problem]:
+    edges = [last]
+    for edge in edges:  # The list grows until it has every edge from the sources.
+        edges += [one for one in graph.incoming(edge.from_stage) if one not in edges]
+    missing = [
+        f"{{from: {one.from_stage}, to: {one.to_stage}, order: key}}"
+        for one in reversed(edges)
+        if one.order not in ("key", "partition")
+    ]
+    if missing:
+        text = "a sink that upserts starts only if its records arrive in order"
+        yield Problem.warning(_QUERY, f"{text}; under `edges`, write {', '.join(missing)}")
 
 
 def _plan_of(connector: StageConnector | None) -> Plan | None:

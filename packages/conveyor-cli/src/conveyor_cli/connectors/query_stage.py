@@ -13,6 +13,7 @@ import numpy as np
 import pyarrow as pa
 
 from conveyor_cli.connectors.samples import Sample
+from conveyor_connectors.files.batches import FULL_BYTES
 from conveyor_operations.pipelines.queries import StageQuery
 from conveyor_registry.core.data_effects import counted
 from conveyor_sdk import sink
@@ -52,7 +53,7 @@ def run_stage(
         time_zone=query.time_zone,
     )
     sources = [
-        source_of(sample.rows, name=name, event_time=sample.event_time)
+        source_of(_batches(sample.rows), name=name, event_time=sample.event_time)
         for name, sample in samples.items()
         if name not in query.references
     ]
@@ -72,6 +73,12 @@ def run_stage(
         return None, letters
     rows, key = pa.concat_tables(results, promote_options="permissive"), query.plan().upsert_key
     return rows if key is None else _latest(rows, key), letters
+
+
+def _batches(rows: pa.Table) -> list[pa.Table]:
+    """Divide rows as the `files` source does, because a stage's limits apply to each batch."""
+    size = max(1, len(rows) * FULL_BYTES // max(1, rows.nbytes))
+    return [rows.slice(start, size) for start in range(0, len(rows), size)]
 
 
 def _latest(upserts: pa.Table, key: Sequence[str]) -> pa.Table:

@@ -17,6 +17,7 @@ from conveyor_connectors.references.files import read_files
 from conveyor_connectors.sources.files import FilesSource
 from conveyor_connectors.validation import parse_config
 from conveyor_registry.model import DocumentRefused
+from conveyor_registry.model.names import NAME_PATTERN
 from conveyor_registry.model.nested_config import flatten
 from conveyor_sdk import Busy
 from conveyor_sdk.queries.running.inputs import with_event_time
@@ -61,6 +62,9 @@ class Samples:
         self.streams, self.references = _by_name(files), _by_name(tables)
         if self.references.keys() & {"input", *self.streams}:
             raise click.UsageError("write --table NAME=FILE, with a name that no input has")
+        for name in self.streams:
+            if not re.fullmatch(NAME_PATTERN, name):
+                raise click.UsageError(f"{name!r} cannot be a stage ID; use only a-z, 0-9 and -")
         self._paths = self.streams | self.references
         self._configs: dict[str, dict[str, Any]] = {name: {} for name in self._paths}
         self._types: dict[str, dict[str, str]] = {name: {} for name in self._paths}
