@@ -251,8 +251,8 @@ def test_a_bound_in_units_of_time_allows_for_rounding(condition, seconds):
 
 
 def test_an_input_keeps_only_the_columns_that_are_read_through_a_star():
-    plan = plan_query("WITH paid AS (FROM input WHERE cents > 0) SELECT p.Shop FROM paid p")
-    assert plan.nodes[0].columns == {"cents", "shop"}
+    plan = plan_query("WITH paid AS (FROM input WHERE cents > 0) SELECT p.ÉTAT FROM paid p")
+    assert plan.nodes[0].columns == {"cents", "État"}
 
 
 @pytest.mark.parametrize(

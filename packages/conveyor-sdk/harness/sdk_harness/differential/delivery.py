@@ -126,7 +126,9 @@ class Delivery:
                 for event in some:
                     # The first record decides the order of the columns, as in `read_json`.
                     is_declared = inputs.declares_types and "SELECT * FROM" not in self._query.text
-                    is_known = is_declared or stream in self._started
+                    # Only a stage with state still knows undeclared columns after a restart.
+                    keeps_columns = isinstance(self._stage, OperatorTransform)
+                    is_known = is_declared or (keeps_columns and stream in self._started)
                     payload = event.as_json(omits_nulls=is_known)
                     record = record_pb2.Record(payload=payload, upstream=stream)
                     yield _Sent(next(self._offsets), record, [event])

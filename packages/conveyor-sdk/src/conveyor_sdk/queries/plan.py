@@ -58,7 +58,7 @@ class Input(Node):
     Attributes:
         stream: `input`, or the stage's ID.
         event_time: The column that must be the rows' event time, if the query depends on one.
-        columns: The lower-case names of the columns that the query may use, or None for all.
+        columns: The columns that the query may use, as `syntax.fold` spells them, or None for all.
     """
 
     stream: str

@@ -95,9 +95,8 @@ def _plan(query: str, references: Iterable[str], graph: Graph) -> Plan:
 
 
 def _with_columns(node: Input, used: frozenset[str] | None) -> Input:
-    """Complete an input. The stage matches its columns with `str.lower`, also beyond ASCII."""
-    columns = used and frozenset(map(str.lower, used))
-    return replace(node, columns=columns, event_time=node.event_time and node.event_time.lower())
+    """Complete an input. The stage compares its event time in lower case, also beyond ASCII."""
+    return replace(node, columns=used, event_time=node.event_time and node.event_time.lower())
 
 
 def _event_time(graph: Graph, result: Relation) -> str:
