@@ -89,7 +89,7 @@ def _latest(upserts: pa.Table, key: Sequence[str]) -> pa.Table:
         return upserts.take(sandbox.run(query, {"upserts": numbered})[0])
 
 
-def empty_cell_warnings(query: StageQuery, sample: Sample) -> Iterator[str]:
+def empty_cell_warnings(query: StageQuery, name: str, sample: Sample) -> Iterator[str]:
     """Warn about the empty cells of a CSV file that the query reads as empty strings."""
     nodes = inputs(query.plan())
     for field in sample.rows.schema if sample.is_csv else ():
@@ -97,7 +97,7 @@ def empty_cell_warnings(query: StageQuery, sample: Sample) -> Iterator[str]:
         if is_read and sample.rows[field.name].index("").as_py() >= 0:
             yield (
                 f"the empty cells of column {field.name!r} are '', whereas DuckDB reads NULL; for "
-                """NULL, add --config '{nullValues: [""]}', and the same setting to the source"""
+                f"""NULL, add --config '{name}={{nullValues: [""]}}', and set it in the manifest"""
             )
 
 

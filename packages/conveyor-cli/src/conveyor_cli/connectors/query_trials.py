@@ -116,9 +116,9 @@ class Trial:
         if self.rejection:
             return self._sandbox.exported(self._sandbox.run(query.query, tables))
         empty = self._sandbox.run(query.query, {name: one[:0] for name, one in tables.items()})
-        for sample in read.values():
+        for name, sample in read.items():
             self.warnings += order_warnings(query.query, sample.rows)
-            self.warnings += empty_cell_warnings(query, sample)
+            self.warnings += empty_cell_warnings(query, name, sample)
         rows, letters = run_stage(query, read)
         self.dead_letters += letters
         return self._sandbox.exported(empty[:0]) if rows is None else rows
