@@ -75,9 +75,9 @@ def _compare(query: Query, inputs: Inputs, run: Delivery, key: tuple[str, ...] |
     rows = [row for table in run.results for row in table.to_pylist()]
     wanted = Counter(map(_comparable, whole.to_pylist()))
     if run.payloads:
+        rows = [row for table in run.results for row in _as_json(table)]
         rows += map(json.loads, run.payloads)
-        records = wire_records(whole, Columns(), 0)
-        wanted = Counter(_comparable(json.loads(one.payload)) for one in records)
+        wanted = Counter(map(_comparable, _as_json(whole)))
     if key is not None:
         rows = list({_comparable([row[name] for name in key]): row for row in rows}.values())
     emitted = Counter(map(_comparable, rows))
@@ -85,6 +85,10 @@ def _compare(query: Query, inputs: Inputs, run: Delivery, key: tuple[str, ...] |
         f"the rows differ: {emitted.total()} emitted, {wanted.total()} expected\n"
         f"missing: {list(wanted - emitted)[:3]}\nextra: {list(emitted - wanted)[:3]}"
     )
+
+
+def _as_json(table: pa.Table) -> list[object]:
+    return [json.loads(one.payload) for one in wire_records(table, Columns(), 0)]
 
 
 def _comparable(value: object) -> object:

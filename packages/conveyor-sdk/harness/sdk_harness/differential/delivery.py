@@ -23,6 +23,7 @@ from conveyor_sdk.handlers.calls.record_requests import TransformRequest
 from conveyor_sdk.handlers.transforms import Transform
 from conveyor_sdk.queries.declaration import sql
 from conveyor_sdk.queries.errors import QueryError
+from conveyor_sdk.queries.running.stateful import StatefulQuery
 from conveyor_sdk.tables import ipc
 from conveyor_sdk.tables.operators.service import OperatorTransform
 from conveyor_sdk.tables.row_metadata import Columns, row_times
@@ -126,8 +127,8 @@ class Delivery:
                 for event in some:
                     # The first record decides the order of the columns, as in `read_json`.
                     is_declared = inputs.declares_types and "SELECT * FROM" not in self._query.text
-                    # Only a stage with state still knows undeclared columns after a restart.
-                    keeps_columns = isinstance(self._stage, OperatorTransform)
+                    # Stateless queries and lookups forget undeclared columns when they restart.
+                    keeps_columns = type(self._stage) is StatefulQuery
                     is_known = is_declared or (keeps_columns and stream in self._started)
                     payload = event.as_json(omits_nulls=is_known)
                     record = record_pb2.Record(payload=payload, upstream=stream)
