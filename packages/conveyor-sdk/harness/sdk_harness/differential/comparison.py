@@ -87,7 +87,7 @@ def _compare(query: Query, inputs: Inputs, run: Delivery, key: tuple[str, ...] |
     )
 
 
-def _as_json(table: pa.Table) -> list[object]:
+def _as_json(table: pa.Table) -> list[dict[str, object]]:
     return [json.loads(one.payload) for one in wire_records(table, Columns(), 0)]
 
 
