@@ -133,9 +133,7 @@ def offer_of(
         concurrency_max=description.concurrency_max,
         batch_records_max=description.batch_records_max,
         batch_bytes_max=description.batch_bytes_max,
-        call_timeout_ms=(
-            description.call_timeout.ToMilliseconds() if description.HasField("call_timeout") else 0
-        ),
+        call_timeout_ms=description.call_timeout.ToMilliseconds(),
         described=described,
         health=health_of(health),
         health_reason=health_reason,

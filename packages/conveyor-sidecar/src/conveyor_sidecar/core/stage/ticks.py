@@ -181,7 +181,7 @@ class Ticks:
     def _send(self, partition: Partition) -> None:
         self._is_early = partition in (self._owed if self._is_early else self._inherited)
         self._owed.discard(partition)
-        # The service responds to a repeated tick with its stored outputs, whatever the watermark.
+        # An early tick may only return stored outputs, and its report of progress is ignored.
         self._ticked_us = None if self._is_early else self._watermark_us
         self._inherited.discard(partition)
         self._quiet_since_ms, self._has_backlog = None, False
