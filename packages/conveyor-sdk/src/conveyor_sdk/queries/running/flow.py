@@ -99,7 +99,8 @@ class Flow:
             return
         readers = [runner.node.name for runner in self.graph.readers(source)]
         for reader in [""] if source == self.graph.result else readers:
-            if self.checks_lateness:
+            # A failed upsert would become stale, so its aggregate sets the group's key aside.
+            if self.checks_lateness or self.graph.has_upserts(source):
                 self.deliver(reader, source, table)
                 continue
             for rows, error in self.isolate(table, partial(self.deliver, reader, source)):

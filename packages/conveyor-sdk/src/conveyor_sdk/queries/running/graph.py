@@ -63,6 +63,11 @@ class Graph:
         """Return the runners that read a node."""
         return [runner for runner in self.runners.values() if name in runner.inputs]
 
+    def has_upserts(self, name: str) -> bool:
+        """Whether a node's results replace earlier ones."""
+        runner = self.runners.get(name)
+        return runner is not None and (runner.upserts or any(map(self.has_upserts, runner.inputs)))
+
     def run(self, sql: str, tables: Tables) -> pa.Table:
         """Run a node's SQL. As in a subquery, a second column `x` becomes `x_1`."""
         table = self.sandbox.run(sql, tables)
