@@ -11,11 +11,13 @@ from contextlib import suppress
 import numpy as np
 import pyarrow as pa
 
+from conveyor_sdk.errors import Busy
 from conveyor_sdk.queries.plan import Sessions, Time
 from conveyor_sdk.queries.running.flow import Flow
 from conveyor_sdk.queries.running.nodes import FAILURES, Runner, Tables
 from conveyor_sdk.queries.running.times import from_moments
-from conveyor_sdk.tables.operators.base import AFTER_ALL, BEFORE_ALL
+from conveyor_sdk.state.name_kinds import RETRY_AFTER_S
+from conveyor_sdk.tables.operators.base import AFTER_ALL
 from conveyor_sdk.tables.operators.chunks import DUE, Shelf
 from conveyor_sdk.tables.operators.keys import Integers, candidates, integers, key_ids
 
@@ -45,7 +47,7 @@ class SessionsRunner(Runner[Sessions]):
         """See `Runner`."""
         shelf, limit, done = self._shelf(flow), flow.limit(self.node.time), 0
         while shelf.first <= limit and flow.has_room(self, done):
-            until = shelf.cutoff(limit)
+            until = _fitting(shelf, shelf.cutoff(limit), flow.graph.sandbox.memory_bytes)
             rows = shelf.take(until).drop_columns(DUE)
             done += len(rows)
             starts, ends = self._bounds(flow, rows, until)
@@ -63,9 +65,16 @@ class SessionsRunner(Runner[Sessions]):
 
     def pending(self, flow: Flow, time: Time) -> int:
         """See `Runner`."""
-        stored = Shelf(flow.step.store, self.node.name, lambda table: table)
-        starts = [int(integers(t[_FIRST]).min()) for t in stored.between(BEFORE_ALL, AFTER_ALL)]
-        return min([flow.limit(self.node.time), *starts])
+        store, fact = flow.step.store, f"{self.node.name} starts"
+        # Each chunk's earliest start is stored, so that a call reads only those that have changed.
+        known, starts = store.facts.get(fact, {}), {}
+        for chunk in store.chunks(self.node.name):
+            key = f"{chunk.id} {chunk.rows}"
+            if key not in known:
+                known[key] = int(integers(store.read(chunk)[_FIRST]).min())
+            starts[key] = int(known[key])
+        store.facts[fact] = starts
+        return min([flow.limit(self.node.time), *starts.values()])
 
     def _bounds(self, flow: Flow, rows: pa.Table, until: int) -> tuple[Integers, Integers]:
         """Return the session of each due row. It is exact if it ends by `until`."""
@@ -104,6 +113,24 @@ class SessionsRunner(Runner[Sessions]):
     def _shelf(self, flow: Flow) -> Shelf:
         node, source = self.node, self.node.time.node
         return flow.shelf(node.name, lambda: flow.columns(node.sql, {source: flow.empty(source)}))
+
+
+def _fitting(shelf: Shelf, until: int, memory_bytes: int) -> int:
+    """Lower `until` so that the rows due by then fit in memory.
+
+    Raises:
+        Busy: Even the first ones do not. Without them, an open session would have a wrong result.
+    """
+    while (size := shelf.size(until)) > memory_bytes:
+        if until == shelf.first:
+            raise Busy(
+                f"the sessions that may end next hold {size} bytes of rows, and the limit is "
+                f"{memory_bytes}. No record is lost. Raise `maxMemory`, and filter out keys whose "
+                "sessions never end.",
+                after=RETRY_AFTER_S,
+            )
+        until = (shelf.first + until) // 2
+    return until
 
 
 def _unions(ids: Integers, starts: Integers, ends: Integers) -> tuple[Integers, Integers]:
