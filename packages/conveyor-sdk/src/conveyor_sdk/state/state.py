@@ -41,6 +41,7 @@ from conveyor_sdk.state.windows import Window, Windows
 Duration = str | timedelta
 _AHEAD_MAX = timedelta(hours=1)
 """A stored watermark further than this in the future is taken to come from a wrong clock."""
+_YEAR_ONE_US = -62_135_596_800_000_000
 _ENDED = "ended"
 """The value of the entry `WATERMARK` after the end of input."""
 
@@ -159,8 +160,10 @@ class State:
                 before[name] = 0
         for name, one in self._looked_at:
             if one.is_polled or not polled_only:
-                before[name] = max(one.given_out or 0, before.get(name, 0))
-        return min([self._now, *before.values()]) or None
+                # Zero means unknown, although it exceeds the times before 1970.
+                known = [t for t in (one.given_out, before.get(name)) if t and t >= _YEAR_ONE_US]
+                before[name] = max(known, default=0)
+        return (min([self._now, *before.values()]) or None) if all(before.values()) else None
 
     def report_progress(self, name: str, given_out: int, *, has_more: bool) -> None:
         """Internal. Record the progress of a state whose results are not tracked as items.
