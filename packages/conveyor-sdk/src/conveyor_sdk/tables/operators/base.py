@@ -55,7 +55,7 @@ class Rows(NamedTuple):
     def reject_late(self, is_late: Mask, why: str) -> None:
         """Raise `Partial` for the late rows, if there are any."""
         if is_late.any():
-            advice = "Wait longer with lateness= or the source's maxOutOfOrderness"
+            advice = "Wait longer with `lateness` or the source's maxOutOfOrderness"
             late = zip(np.flatnonzero(is_late).tolist(), self.times[is_late].tolist(), strict=True)
             raise Partial(
                 {
