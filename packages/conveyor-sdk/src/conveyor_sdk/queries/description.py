@@ -168,6 +168,11 @@ def _meaning(node: Node, downstream: list[Node]) -> object:
         times = {time for some in node.times.values() for time in some} | {*node.windows}
         start = node.partials and _normal(node.partials.start)
         return node.windows, times, start, _normal(node.sql) if downstream else None
+    if isinstance(node, Joined) and not downstream:
+        statements = node.sql, *(side.final for side in node.sides)
+        joins = [sql and _normal(sql)["from_table"] for sql in statements]
+        times = {time for some in node.times.values() for time in some}
+        return [(side.time, side.reach) for side in node.sides], times, joins
     return replace(node, absent=frozenset())
 
 
