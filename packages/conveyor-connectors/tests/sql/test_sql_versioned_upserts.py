@@ -51,3 +51,11 @@ def test_tables_have_separate_versions(sqlite_db):
     for table, n in (("t", 2), ("u", 1)):
         sqlite_db.write([result({"id": 1, "n": n}, n)], mode="upsert", key="id", table=table)
         assert sqlite_db.rows(table=table) == [(1, n)]
+
+
+def test_a_first_key_that_is_null_needs_a_type(sqlite_db):
+    records = [result({"shop": None, "n": 1}, 1)]
+    (reason,) = sqlite_db.write(records, mode="upsert", key="shop")
+    assert "declare it under `types`" in reason
+    assert sqlite_db.write(records, mode="upsert", key="shop", types={"shop": "text"}) == []
+    assert sqlite_db.rows() == [(None, 1)]

@@ -54,7 +54,9 @@ class Fitting:
             if rows.versions and name in self.columns and self._known[name].is_nullable:
                 continue
             missing = _nulls(self.columns[name]) if name in self.columns else range(rows.count)
-            self._fail(missing, f"the key column {name!r} has no value")
+            is_untyped = rows.versions and name not in self._known
+            advice = ", so its type is unknown; declare it under `types`" if is_untyped else ""
+            self._fail(missing, f"the key column {name!r} has no value{advice}")
         if not self.columns or (self.shapes and not all(self.shapes)):
             empty = [at for at in range(rows.count) if not (self.shapes and self.shapes[at])]
             self._fail(empty, "the record has no field with a value")

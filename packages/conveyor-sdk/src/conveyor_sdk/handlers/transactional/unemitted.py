@@ -34,6 +34,8 @@ LETTER_TYPE = "conveyor.unemitted"
 _TOMBSTONE = "null"
 _TOMBSTONE_US = microseconds("30d")
 _TOMBSTONES_AT_ONCE = 100
+UNKEYED = "$failure "
+"""Begins the key of failed results that have none of their own, such as those of a query."""
 _EXCERPT_MAX = 1_000
 """Characters of the key and the value in a dead letter."""
 _DETAIL_MAX = 2_000
@@ -126,5 +128,7 @@ def _described(items: Sequence[Item]) -> str:
     if first.noun == "window":
         start, end = (time_of(moment).isoformat() for moment in first.entry[1:3])
         when = start if start == end else f"{start} to {end}"
+    if isinstance(first.key, str) and first.key.startswith(UNKEYED):
+        return f"the results at {when}" if first.entry.start else "a result"
     others = f" (and {len(items) - 1} more that close together)" if len(items) > 1 else ""
     return f"the {first.noun} of key {depicted(first.key)} at {when}{others} in {first.name!r}"

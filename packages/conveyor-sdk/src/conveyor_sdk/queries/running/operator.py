@@ -12,6 +12,7 @@ import numpy as np
 import pyarrow as pa
 
 from conveyor_sdk.errors import CodecError, Reject
+from conveyor_sdk.handlers.transactional.unemitted import UNKEYED
 from conveyor_sdk.queries.description import misfit
 from conveyor_sdk.queries.errors import DataError, LimitError, QueryError
 from conveyor_sdk.queries.running.binding import check_columns
@@ -145,7 +146,7 @@ class QueryOperator(Operator):
     def _unfinished(self, step: Step, failure: Failure) -> Unfinished:
         facts = step.store.facts
         facts[_FAILURES] = facts.get(_FAILURES, 0) + 1
-        key = f"failure {facts[_FAILURES]}"
+        key = f"{UNKEYED}{facts[_FAILURES]}"
         letter = {
             "key": key,
             "node": failure.node,
