@@ -193,6 +193,19 @@ def test_a_lookup_keeps_each_records_key_time_and_headers(declare: Declare) -> N
         assert result == rows[parent]
 
 
+def test_a_lookup_knows_its_columns_after_a_restart(declare: Declare) -> None:
+    query = "SELECT concat(v, note) AS v FROM input JOIN names USING (n)"
+    for fields, expected in [({"note": "!"}, "a!"), ({}, "a")]:
+        stage = declare(query, tables=NAMES)
+        assert values(call(stage, 0, row({"n": 1, **fields}))) == [expected]
+
+
+def test_a_stateless_query_asks_for_the_type_of_a_missing_field(declare: Declare) -> None:
+    query, schema = "SELECT note AS v FROM input", pa.schema({"note": pa.string()})
+    assert "`types: {note: text}`" in stop_reason(call(declare(query), 0, row({"n": 1})))
+    assert values(call(declare(query, schema=schema), 0, row({"n": 1}))) == [None]
+
+
 def test_results_may_be_much_larger_than_their_table(declare: Declare) -> None:
     stage = declare("SELECT n, unnest(range(2000)) AS v FROM input")
     assert values(call(stage, 0, table((0, "x" * 8_000)))) == list(range(2_000))

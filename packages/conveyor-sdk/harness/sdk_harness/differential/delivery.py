@@ -23,7 +23,6 @@ from conveyor_sdk.handlers.calls.record_requests import TransformRequest
 from conveyor_sdk.handlers.transforms import Transform
 from conveyor_sdk.queries.declaration import sql
 from conveyor_sdk.queries.errors import QueryError
-from conveyor_sdk.queries.running.stateful import StatefulQuery
 from conveyor_sdk.tables import ipc
 from conveyor_sdk.tables.operators.service import OperatorTransform
 from conveyor_sdk.tables.row_metadata import Columns, row_times
@@ -127,8 +126,8 @@ class Delivery:
                 for event in some:
                     # The first record decides the order of the columns, as in `read_json`.
                     is_declared = inputs.declares_types and "SELECT * FROM" not in self._query.text
-                    # Stateless queries and lookups forget undeclared columns when they restart.
-                    keeps_columns = type(self._stage) is StatefulQuery
+                    # A stage without a database forgets undeclared columns when it restarts.
+                    keeps_columns = isinstance(self._stage, OperatorTransform)
                     is_known = is_declared or (keeps_columns and stream in self._started)
                     payload = event.as_json(omits_nulls=is_known)
                     record = record_pb2.Record(payload=payload, upstream=stream)

@@ -25,7 +25,8 @@ def stopping() -> Iterator[None]:
     except QueryError as error:
         raise Busy(
             f"{error}\nNo record is lost. Correct the query, or declare the input's columns under "
-            "`types` (schema= in Python) if records may omit a field, or have times as text.",
+            "`types` (schema= in Python) if records may omit a field, or have times as text. "
+            "For example, `types: {note: text}` reads a missing field `note` as NULL.",
             after=RETRY_AFTER_S,
         ) from None
 

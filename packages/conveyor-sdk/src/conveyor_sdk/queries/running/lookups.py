@@ -34,7 +34,9 @@ class LookupQuery(StatefulQuery):
         state = calls.given(["state"])["state"]
         assert isinstance(state, State)
         step = self._step(state)
+        self.direct.load_columns(step)
         outputs, errors = await self.direct.made(request, traceparent, time)
+        self.direct.save_columns(step)
         waiting = step.outbox.first
         state.report_progress(_CHUNKS, min(step.until, waiting), has_more=waiting < AFTER_ALL)
         state.leave()

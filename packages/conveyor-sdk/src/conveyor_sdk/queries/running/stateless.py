@@ -23,6 +23,7 @@ from conveyor_sdk.queries.running.inputs import InputSchemas, Streams, pruned, w
 from conveyor_sdk.queries.running.reader import QueryReader
 from conveyor_sdk.queries.running.tracing import traced
 from conveyor_sdk.tables.frames import Compressible, Keyed
+from conveyor_sdk.tables.operators.base import Step
 from conveyor_sdk.tables.operators.keys import Integers
 from conveyor_sdk.tables.row_metadata import Columns, with_lost_time
 
@@ -52,6 +53,24 @@ class StatelessQuery(TableTransform):
         super().__init__(self._handle, Options(name), Limits(), TableOptions())
         self.reader = reader
         self.input = replace(self.input, batched=True)
+
+    def load_columns(self, step: Step) -> None:
+        """Continue with the columns that `save_columns` has stored."""
+        for name in self._graph.inputs:
+            self._inferred[name] = step.schema(f"{name} records")
+            self._time_columns[name] = step.store.facts.get(f"time column of {name}", "")
+        stored = {name: step.schema(f"{name} received") for name in self._graph.inputs}
+        self._received = {name: schema for name, schema in stored.items() if schema}
+
+    def save_columns(self, step: Step) -> None:
+        """Store the columns that the inputs have had, because later records may omit them."""
+        before = dict(step.store.facts)
+        for name, schema in self._received.items():
+            step.keep_schema(f"{name} received", schema)
+            step.keep_schema(f"{name} records", self._inferred[name])
+            step.store.facts[f"time column of {name}"] = self._time_columns[name]
+        if step.store.facts != before:
+            step.store.save()
 
     def _separately(self, batch: Batch) -> Iterator[Batch]:
         yield batch
