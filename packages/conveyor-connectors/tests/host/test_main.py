@@ -178,6 +178,24 @@ async def test_bad_stages_get_a_problem_each_and_no_secret_leaks(host):
 @pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.asyncio
+@pytest.mark.parametrize("fate", ["used", "killed", "host stops", "host is killed"])
+async def test_the_first_worker_starts_with_the_host(host, fate):
+    await host.described()
+    pid = host.process.pid
+    spare = int(subprocess.check_output(["pgrep", "-P", str(pid)]))
+    if fate != "used":
+        number = signal.SIGTERM if fate == "host stops" else signal.SIGKILL
+        os.kill(spare if fate == "killed" else pid, number)
+        await exited(spare)
+    if fate in ("used", "killed"):
+        await host.configure(stage("out", "careless", password=PASSWORD))
+        await host.described("default/p")
+        assert (host.facts("out")["pid"] == spare) == (fate == "used")
+
+
+@pytest.mark.long
+@pytest.mark.processes
+@pytest.mark.asyncio
 async def test_workers_are_replaced_restarted_and_die_with_the_host(host):
     other = stage("other", "stdout", pipeline="default/q")
     await host.configure(stage("out", "careless", password=PASSWORD), other)

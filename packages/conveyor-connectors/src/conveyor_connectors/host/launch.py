@@ -13,7 +13,7 @@ import json
 import os
 import site
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import IO, Any
 
@@ -102,26 +102,44 @@ def clean_environment(policy: Policy, environ: Mapping[str, str] = os.environ) -
 async def start_worker(
     spec: WorkerSpec,
     *,
+    spare: asyncio.subprocess.Process | None = None,
     stdout: int | IO[Any] | None = None,
     stderr: int | IO[Any] | None = asyncio.subprocess.PIPE,
 ) -> asyncio.subprocess.Process:
-    """Start a worker in a session of its own, which keeps the terminal's signals from it.
+    """Start a worker, or configure the result of `start_spare` if that is still running.
 
     Raises:
         OSError: The process cannot be started.
     """
-    process = await asyncio.create_subprocess_exec(
-        *COMMAND,
-        stdin=asyncio.subprocess.PIPE,
-        stdout=stdout,
-        stderr=stderr,
-        env=clean_environment(spec.policy),
-        start_new_session=True,
-        limit=_LINE_BYTES_MAX,
-    )
+    process = spare
+    if process is None or process.returncode is not None:
+        process = await _spawn(spec.policy, (), stdout, stderr)
     assert process.stdin is not None
     process.stdin.write(spec.line())
     return process
+
+
+async def start_spare(policy: Policy, connectors: Sequence[str]) -> asyncio.subprocess.Process:
+    """Start a worker that preloads the named connectors until it is configured."""
+    return await _spawn(policy, connectors, None, asyncio.subprocess.PIPE)
+
+
+async def _spawn(
+    policy: Policy,
+    arguments: Sequence[str],
+    stdout: int | IO[Any] | None,
+    stderr: int | IO[Any] | None,
+) -> asyncio.subprocess.Process:
+    return await asyncio.create_subprocess_exec(
+        *COMMAND,
+        *arguments,
+        stdin=asyncio.subprocess.PIPE,
+        stdout=stdout,
+        stderr=stderr,
+        env=clean_environment(policy),
+        start_new_session=True,  # Keeps the terminal's signals from the worker.
+        limit=_LINE_BYTES_MAX,
+    )
 
 
 def exit_text(code: int) -> str:

@@ -134,6 +134,8 @@ async def serving(settings: HostSettings, offer: info_pb2.ConnectorOffer) -> Asy
     connectors_pb2_grpc.add_ConnectorHostServicer_to_server(host, server)
     reflection.enable_server_reflection((*_SERVICES, reflection.SERVICE_NAME), server)
     server.add_insecure_port(f"unix:{socket}")
+    runnable = sorted({one.name for one in offer.types if not one.problem})
+    await host.workers.prepare(settings.policy, runnable)
     await server.start()
     announce(socket)
     try:

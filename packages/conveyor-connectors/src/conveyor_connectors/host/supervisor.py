@@ -12,13 +12,14 @@ import os
 import signal
 import time
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from conveyor_connectors.host.launch import STOP_S, WorkerSpec, exit_text, start_worker
+from conveyor_connectors.host.launch import STOP_S, WorkerSpec, exit_text, start_spare, start_worker
 from conveyor_connectors.host.stages import unavailable
 from conveyor_connectors.host.worker_log import copy_log
+from conveyor_connectors.policy import Policy
 from conveyor_sdk.wire.info_pb2 import ServiceDescription
 
 RESTART_MIN_S, RESTART_MAX_S = 0.1, 10.0
@@ -43,7 +44,13 @@ class Supervisor:
         self._wanted: dict[str, WorkerSpec] = {}
         self._changed: dict[str, asyncio.Event] = {}
         self._tasks: set[asyncio.Task[None]] = set()
+        self._spare: asyncio.subprocess.Process | None = None
         self._is_closed = False
+
+    async def prepare(self, policy: Policy, connectors: Sequence[str]) -> None:
+        """Start the first pipeline's worker early, so that it imports while the sidecar starts."""
+        with suppress(OSError):  # The start for that pipeline will report it.
+            self._spare = await start_spare(policy, connectors)
 
     def configure(self, wanted: Mapping[str, WorkerSpec]) -> None:
         """Run exactly these workers, by pipeline. Unchanged ones are not interrupted."""
@@ -71,6 +78,10 @@ class Supervisor:
         """Stop all workers gracefully. Cancelling this kills them."""
         self.configure({})
         self._is_closed = True
+        if self._spare is not None:
+            with suppress(ProcessLookupError):
+                self._spare.kill()
+            await _exit(self._spare)
         await asyncio.gather(*self._tasks)
 
     async def _keep(self, pipeline: str) -> None:
@@ -80,8 +91,10 @@ class Supervisor:
                 changed.clear()
                 started_s = time.monotonic()
                 last: deque[str] = deque(maxlen=1)
+                spare, self._spare = self._spare, None
                 try:
-                    ending = exit_text(await _run(pipeline, spec, changed, last.append))
+                    process = await start_worker(spec, spare=spare)
+                    ending = exit_text(await _run(process, pipeline, spec, changed, last.append))
                 except OSError as error:
                     ending = f"cannot be started: {error}"
                 if changed.is_set() or time.monotonic() - started_s >= HEALTHY_S:
@@ -103,10 +116,13 @@ def _crash_text(ending: str, last_line: str = "") -> str:
 
 
 async def _run(
-    pipeline: str, spec: WorkerSpec, changed: asyncio.Event, keep: Callable[[str], None]
+    process: asyncio.subprocess.Process,
+    pipeline: str,
+    spec: WorkerSpec,
+    changed: asyncio.Event,
+    keep: Callable[[str], None],
 ) -> int:
     """Run a worker until it exits or `changed` is set, and return its exit status."""
-    process = await start_worker(spec)
     assert process.stderr is not None
     _log.info("started the worker of %s as process %d", pipeline, process.pid)
     copying = asyncio.create_task(copy_log(process.stderr, spec, keep))

@@ -19,6 +19,7 @@ from pathlib import Path
 from conveyor_connectors.host.findings import findings_of
 from conveyor_connectors.host.hosted import HostedStage
 from conveyor_connectors.host.launch import DRAIN_S, WorkerSpec
+from conveyor_connectors.host.preloading import preload
 from conveyor_connectors.host.sockets import announce
 from conveyor_connectors.host.stages import catalog_of
 from conveyor_sdk import Server
@@ -87,6 +88,7 @@ def _exit_with_host() -> None:
 
 def main() -> None:
     """Run the worker that standard input describes."""
+    preload(sys.argv[1:], sys.stdin.fileno())
     line = sys.stdin.buffer.readline()
     if not line.endswith(b"\n"):
         sys.exit("error: a worker is started by its host; run conveyor-connectors instead")
