@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import random
 from collections.abc import Iterator
+from itertools import accumulate
 
 import pyarrow as pa
 import pyarrow.json
@@ -14,6 +15,7 @@ from hypothesis import strategies as st
 
 from conveyor_sdk.carrier import json_spans, native
 from conveyor_sdk.readers.jsonl.flat_lines import flat_table
+from conveyor_sdk.readers.line_arrays import line_bounds
 
 SCHEMA = pa.schema({"i": pa.int64(), "f": pa.float64(), "s": pa.string(), "ié": pa.bool_()})
 LINES = '{"i": -10, "f": 1.5e3, "s": "é", "ié": true}\n{"s":"","x":0.1,"f":null,"ié":false}\r\n'
@@ -76,3 +78,19 @@ def test_damaged_lines_are_declined_or_parsed_as_by_arrow() -> None:
 )
 def test_a_bad_line_is_declined(pairs: str) -> None:
     assert not is_accepted(f"{{{pairs}}}\n".encode())
+
+
+@pytest.mark.parametrize("filler", ["a", "#", " ", "]", "é"])
+def test_every_byte_of_a_long_string_is_checked(filler: str) -> None:
+    for at in range(17):
+        for byte in b'\0\n\x1f !"#[\\]\x7f\x80\xa2\xdc\xff':
+            text = (filler * at).encode() + bytes([byte]) + (filler * (16 - at)).encode()
+            assert is_accepted(b'{"s":"%s"}\n' % text) == (byte in b" !#[]\x7f"), text
+
+
+@settings(max_examples=50, deadline=None, derandomize=True)
+@given(st.lists(st.integers(0, 200), min_size=1), st.sampled_from([b"\n", b"\r"]))
+def test_short_and_long_lines_are_found(lengths: list[int], terminator: bytes) -> None:
+    data = b"x" + terminator.join(b"x" * length for length in lengths)
+    ends = accumulate(map(len, data.splitlines(keepends=True)))
+    assert line_bounds(data, terminator).tolist() == [0, *ends]

@@ -84,13 +84,34 @@ def _cast_plain(texts: pa.Array, cast: Cast) -> pa.Array | None:
     pattern = number if is_fraction else _PLAIN.get(cast.column_type)
     if pattern is None or cast.format is not None:
         return None
-    texts = pc.if_else(pc.equal(texts, ""), None, texts)
-    if pc.all(pc.match_substring_regex(texts, pattern), min_count=0).as_py():
+    if pc.any(is_empty := pc.equal(texts, "")).as_py():
+        texts = pc.if_else(is_empty, None, texts)
+    if pc.all(pc.match_substring_regex(_representatives(texts), pattern), min_count=0).as_py():
         if is_fraction and cast.decimal_separator == ",":
             texts = pc.replace_substring(texts, ",", ".")
         with suppress(pa.ArrowInvalid):
             return lossless_cast(texts, arrow_type(cast))
     return None
+
+
+def _representatives(texts: pa.Array) -> pa.Array:
+    """Return values that match a plain pattern only if all do.
+
+    Times usually differ only in their digits, of which the patterns restrict only the first.
+    """
+    if texts.type != pa.string() or texts.null_count:
+        return texts
+    _, offsets, data = texts.buffers()
+    bounds = np.frombuffer(offsets, np.int32, texts.offset + len(texts) + 1)[texts.offset :]
+    width = bounds[1] - bounds[0]
+    if (np.diff(bounds) != width).any():
+        return texts
+    octets = np.frombuffer(data, np.uint8)[bounds[0] : bounds[-1]]
+    shapes = octets - np.uint8(ord("0"))
+    shapes *= shapes > 9  # Every digit becomes zero.
+    if (shapes[width:] != shapes[:-width]).any():
+        return texts
+    return texts.take([octets[::width].argmin(), octets[::width].argmax()])
 
 
 def _outside_calendar(times: pa.ChunkedArray) -> Faults:

@@ -11,10 +11,50 @@ from typing import Any
 # mypy: disable-error-code="name-defined"
 # ruff: noqa: F821
 # `_json_spans.pxd` declares the same names as C functions.
-globals().update(_release_gil=lambda: None, _acquire_gil=lambda _: None)
+globals().update(
+    _release_gil=lambda: None,
+    _acquire_gil=lambda _: None,
+    _find=lambda data, byte, start, end: data.find(byte, start, end),
+    _eight_bytes=lambda data, at: int.from_bytes(data[at : at + 8]),
+    _copy=lambda target, to, data, at, size: memoryview(target).__setitem__(
+        slice(to, to + size), data[at : at + size]
+    ),
+)
 
 _NUMBER_BYTES_MAX = 40
 """With two digits in its exponent, such a number is within the range of every JSON parser."""
+_EACH_BYTE = 0x0101010101010101
+
+
+def find_line_ends(data: bytes, terminator: int, ends: Any) -> int:
+    """Store the index after each terminator until `ends` is full, and return their number."""
+    text, size, at, count = data, len(data), 0, 0
+    thread = _release_gil()
+    while count < ends.shape[0]:
+        at = _find(text, terminator, at, size) + 1
+        if not at:
+            break
+        ends[count] = at
+        count += 1
+    _acquire_gil(thread)
+    return count
+
+
+def copy_values(data: bytes, spans: Any, bounds: Any, values: Any) -> None:
+    """Fill the buffers of an Arrow string array with one column's result of `find_values`."""
+    text, size, line, used = data, len(data), 0, 0
+    if spans.shape[1] != 2 or bounds.shape[0] != spans.shape[0] + 1:
+        raise ValueError("the bounds do not match the spans")
+    bounds[0] = 0
+    while line < spans.shape[0]:
+        start, end = spans[line, 0], spans[line, 1]
+        if end:
+            if not 0 <= start <= end <= size or end - start > values.shape[0] - used:
+                raise ValueError("a span is outside the data, or the values do not fit")
+            _copy(values, used, text, start, end - start)
+            used += end - start
+        line += 1
+        bounds[line] = used
 
 
 def find_values(data: bytes, columns: bytes, skips_others: bool, spans: Any) -> bool:
@@ -51,12 +91,12 @@ def _lines(data: bytes, size: int, columns: bytes, skips_others: bool, spans: An
         has_more = True
         while has_more:
             key = _after_spaces(data, at + 1)
-            key_end = _after_string(data, key)
+            key_end = _after_string(data, key + 1) if data[key] == ord('"') else 0
             at = _after_spaces(data, key_end)
             if not key_end or data[at] != ord(":"):
                 return 0
             start = _after_spaces(data, at + 1)
-            end = _after_value(data, start)
+            end = _after_value(data, start, size)
             tried = 0  # The search starts at the last match, as keys tend to keep their order.
             while tried < count and not _is_named(data, key + 1, key_end - 1, columns, entry):
                 column, entry, tried = column + 1, entry + 2 + columns[entry + 1], tried + 1
@@ -92,20 +132,33 @@ def _has_kind(first: int, kind: int) -> bool:
     return first == ord("n") or kind == (ord("n") if first <= ord("9") else ord("b"))
 
 
-def _after_value(data: bytes, at: int) -> int:
+def _after_value(data: bytes, at: int, size: int) -> int:
+    if data[at] == ord('"'):
+        at += 1
+        while at + 8 < size and _is_plain(_eight_bytes(data, at)):
+            at += 8
+        return _after_string(data, at)
     return (
-        _after_string(data, at)
-        or _after_number(data, at)
+        _after_number(data, at)
         or _after_word(data, at, b"null", 4)
         or _after_word(data, at, b"true", 4)
         or _after_word(data, at, b"false", 5)
     )
 
 
+def _is_plain(word: int) -> bool:
+    """Return whether none of eight bytes is a control character, a quote or a backslash.
+
+    Each subtraction sets the top bit of such a byte. Non-ASCII bytes had it set before.
+    """
+    controls = word - _EACH_BYTE * ord(" ")
+    quotes = (word ^ _EACH_BYTE * ord('"')) - _EACH_BYTE
+    backslashes = (word ^ _EACH_BYTE * ord("\\")) - _EACH_BYTE
+    return not (controls | quotes | backslashes) & ~word & _EACH_BYTE * 0x80
+
+
 def _after_string(data: bytes, at: int) -> int:
-    if data[at] != ord('"'):
-        return 0
-    at += 1
+    """Return the end of the string that `at` is inside of."""
     while data[at] >= ord(" ") and data[at] != ord('"') and data[at] != ord("\\"):
         at += 1
     return at + 1 if data[at] == ord('"') else 0

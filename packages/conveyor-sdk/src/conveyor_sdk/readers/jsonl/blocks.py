@@ -14,14 +14,15 @@ from collections.abc import Iterator
 from typing import BinaryIO, NamedTuple, cast
 
 import numpy as np
-from numpy.lib.stride_tricks import sliding_window_view
 
 from conveyor_sdk.readers.columns import UnreadableError
 from conveyor_sdk.readers.row_offsets import Offsets
 
 LINE_BYTES_MAX = 64 * 1024 * 1024
 _HEAD_BYTES = 1024 * 1024
+_PEEK_BYTES = 16 * 1024
 _TAIL_BYTES = 64
+_TAIL = np.dtype((np.void, _TAIL_BYTES))
 _CHECK_BITS = 16
 _FACTORS = np.array([pow(0x9E3779B97F4A7C15, n, 2**64) for n in range(1, 9)], dtype=np.uint64)
 _WIDE_MARKS = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE, codecs.BOM_UTF32_BE)
@@ -36,17 +37,20 @@ class Block(NamedTuple):
 
     def offsets(self, ends: Offsets) -> Offsets:
         """Return the offsets of the lines that end at the given indexes of `data`."""
-        tails = np.empty((len(ends), _TAIL_BYTES), np.uint8)
+        tails = np.empty(len(ends), _TAIL)
         early = int(np.searchsorted(ends, _TAIL_BYTES))
         tails[:early] = _windows(self.before + self.data[:_TAIL_BYTES])[ends[:early]]
         if early < len(ends):
             tails[early:] = _windows(self.data)[ends[early:] - _TAIL_BYTES]
-        checks = (tails.view("<u8") @ _FACTORS) >> np.uint64(64 - _CHECK_BITS)
+        checks = (tails.view("<u8").reshape(-1, len(_FACTORS)) @ _FACTORS) >> np.uint64(
+            64 - _CHECK_BITS
+        )
         return (ends + self.place) << _CHECK_BITS | checks.astype(np.int64)
 
 
-def _windows(data: bytes) -> np.ndarray[tuple[int, ...], np.dtype[np.uint8]]:
-    return sliding_window_view(np.frombuffer(data, np.uint8), _TAIL_BYTES)
+def _windows(data: bytes) -> np.ndarray[tuple[int, ...], np.dtype[np.void]]:
+    """View the bytes from each position on as one item, which NumPy copies faster than a row."""
+    return np.ndarray(len(data) - _TAIL_BYTES + 1, _TAIL, data, strides=(1,))
 
 
 class LineFile:
@@ -88,7 +92,7 @@ class LineFile:
         """Yield blocks of about `size` bytes, starting with the line at `place`."""
         place = max(place, self._first)
         before, rest = self._before(place), b""
-        while more := self._read(place + len(rest), max(size, len(rest))):
+        while more := self._read_lines(place + len(rest), max(size, len(rest))):
             end = more.rfind(self.terminator) + 1
             if not end:
                 rest += more
@@ -98,11 +102,19 @@ class LineFile:
                         "Write one JSON object per line"
                     )
                 continue
-            data, rest = b"".join((rest, memoryview(more)[:end])), more[end:]
+            data, rest = rest + more[:end], more[end:]
             yield Block(data, place, before)
             place, before = place + len(data), (before + data[-_TAIL_BYTES:])[-_TAIL_BYTES:]
         if rest and not self._growing:
             yield Block(rest, place, before)
+
+    def _read_lines(self, place: int, size: int) -> bytes:
+        """Read up to `size` bytes. Stop at a line's end if that is cheap, which saves a copy."""
+        if size > _PEEK_BYTES and not isinstance(self._file, gzip.GzipFile):
+            tail = self._read(place + size - _PEEK_BYTES, _PEEK_BYTES)
+            if end := tail.rfind(self.terminator) + 1:
+                size -= _PEEK_BYTES - end
+        return self._read(place, size)
 
     def _before(self, place: int) -> bytes:
         length = min(place, _TAIL_BYTES)

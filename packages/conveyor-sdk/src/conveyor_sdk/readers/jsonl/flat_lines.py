@@ -9,7 +9,6 @@ import numpy as np
 import pyarrow as pa
 
 from conveyor_sdk.carrier import native
-from conveyor_sdk.readers.line_arrays import line_array
 from conveyor_sdk.readers.row_offsets import Offsets
 
 _KINDS = {pa.string(): b"s", pa.int64(): b"n", pa.float64(): b"n", pa.bool_(): b"b"}
@@ -34,16 +33,21 @@ def flat_table(
     if not native.json_spans.find_values(data, columns, skips_others, spans):
         return None
     try:
-        arrays = [_texts(data, one).cast(to) for one, to in zip(spans, schema.types, strict=True)]
+        arrays = [_column(data, one, to) for one, to in zip(spans, schema.types, strict=True)]
     except pa.ArrowInvalid:
         return None
     return pa.Table.from_arrays(arrays, schema=schema)
 
 
-def _texts(data: bytes, spans: Offsets) -> pa.Array:
-    """View the data as values that alternate with the text between them, and take the values."""
-    bounds, nulls = spans.ravel(), None
-    if not spans[:, 1].all():
-        bounds, nulls = np.maximum.accumulate(bounds), spans[:, 1] == 0
-    values = pa.array(np.arange(0, len(bounds), 2), mask=nulls)
-    return line_array(data, bounds).take(values)
+def _column(data: bytes, spans: Offsets, kind: pa.DataType) -> pa.Array:
+    lengths, validity = spans[:, 1] - spans[:, 0], None
+    if not spans[:, 1].min():
+        is_set = spans[:, 1] != 0
+        lengths, validity = lengths[is_set], pa.py_buffer(np.packbits(is_set, bitorder="little"))
+    values, bounds = pa.allocate_buffer(int(lengths.sum())), np.empty(len(spans) + 1, np.int32)
+    octets = np.frombuffer(values, np.uint8)
+    native.json_spans.copy_values(data, spans, bounds, octets)
+    buffers = [validity, pa.py_buffer(bounds), values]
+    if kind == pa.string() and octets.max(initial=0) < 128:  # The cast would only check for UTF-8.
+        return pa.Array.from_buffers(kind, len(spans), buffers)
+    return pa.Array.from_buffers(pa.binary(), len(spans), buffers).cast(kind)

@@ -66,12 +66,14 @@ class BlockParser:
         """Return the good lines as a table, and the offsets of all lines."""
         bounds = line_bounds(block.data, self._terminator)
         every = line_array(block.data, bounds)
-        reasons = self._unfit(block.data, bounds, every)
+        flat = self._flat(block.data, len(every))
+        reasons = {} if flat else self._unfit(block.data, bounds, every)
+        reasons |= self._rounded(block.data, bounds, every, reasons)
         numbers = np.flatnonzero(without(len(every), reasons))
         lines = every.take(numbers) if reasons else every
 
         failed: dict[int, str] = {}
-        parts = [] if reasons else self._flat(block.data, len(lines))
+        parts = [] if reasons else flat
         if len(lines) and not parts:
             parts = list(bisected(lambda a, b: self._table(lines[a:b]), 0, len(lines), failed))
         reasons |= {int(numbers[n]): self._why(lines[n : n + 1], why) for n, why in failed.items()}
@@ -118,8 +120,15 @@ class BlockParser:
             line = lines[number].as_py().strip(b" \t\r\n")
             if not (line.startswith(b"{") and line.endswith(b"}")):
                 reasons[number] = (_syntax_error(line) or "not a JSON object") if line else ""
+        return reasons
+
+    def _rounded(
+        self, data: bytes, bounds: Offsets, lines: pa.Array, unfit: Collection[int]
+    ) -> dict[int, str]:
+        """Find the other lines with a number that its inferred type would round."""
+        octets, reasons = np.frombuffer(data, np.uint8), {}
         for number in _with_long_numbers(octets, bounds, lines) if self._floats else ():
-            if number not in reasons and (reason := self._rounding(lines[number].as_py())):
+            if number not in unfit and (reason := self._rounding(lines[number].as_py())):
                 reasons[number] = reason
         return reasons
 
