@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 
@@ -23,7 +24,7 @@ def joined(pieces: Iterable[Piece], compression: str | None) -> Iterator[Piece]:
             yield from _parquet_files(names, contents, compression)
             continue
         start = _header_length(contents[0]) if names[0].endswith(".csv") else 0
-        text = b"".join([contents[0], *(content[start:] for content in contents[1:])])
+        text = b"".join([contents[0], *(memoryview(one)[start:] for one in contents[1:])])
         if compression in _SUFFIXES:
             yield names[0] + _SUFFIXES[compression], pa.compress(text, compression, asbytes=True)
         else:
@@ -50,19 +51,21 @@ def _parquet_files(
     try:
         return [(names[0], _parquet(contents, compression))]
     except (pa.ArrowInvalid, pa.ArrowTypeError, pa.ArrowNotImplementedError):  # The types conflict.
-        return list(zip(names, contents, strict=True))
+        return [
+            (name, _parquet([one], compression)) for name, one in zip(names, contents, strict=True)
+        ]
 
 
 def _parquet(contents: Sequence[bytes], compression: str | None) -> bytes:
-    file = pa.BufferOutputStream()
+    file = io.BytesIO()
     schema = pa.unify_schemas([parquet.read_schema(pa.BufferReader(one)) for one in contents])
     with parquet.ParquetWriter(file, schema, compression=compression or "snappy") as writer:
         group: list[pa.Table] = []
         for count, content in enumerate(contents, 1):
-            group.append(parquet.ParquetFile(pa.BufferReader(content)).read())
+            group.append(parquet.ParquetFile(pa.BufferReader(content)).read(use_threads=False))
             if count == len(contents) or sum(one.nbytes for one in group) >= ROW_GROUP_BYTES:
                 writer.write_table(
                     pa.concat_tables([schema.empty_table(), *group], promote_options="default")
                 )
                 group = []
-    return bytes(file.getvalue())
+    return file.getvalue()

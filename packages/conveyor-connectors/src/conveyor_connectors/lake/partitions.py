@@ -50,7 +50,7 @@ def _write_table(table: pa.Table, objects: Objects, name: str, partition_by: Seq
     except pa.ArrowNotImplementedError:
         raise ValueError("a partition column cannot be nested; correct partitionBy") from None
     for rows in groups["row_list"]:
-        part = table.take(rows.values)
+        part = table if len(groups) == 1 else table.take(rows.values)
         (first,) = part.select(list(partition_by))[:1].to_pylist()
         objects.write(part, _directory(first, partition_by) + name)
 

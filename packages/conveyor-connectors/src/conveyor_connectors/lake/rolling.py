@@ -51,6 +51,8 @@ class _Roll(msgspec.Struct):
 class RollingDestination(ObjectStoreDestination):
     """Rolls when a directory's pieces reach `max_size` bytes, or any piece is `max_age_s` old."""
 
+    _rewrites_objects = True
+
     def __init__(
         self,
         path: str,

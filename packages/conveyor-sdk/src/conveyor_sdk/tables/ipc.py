@@ -7,14 +7,20 @@ import pyarrow as pa
 from conveyor_sdk.errors import CodecError
 
 
+class _Parts(list[bytes]):
+    """A file that keeps the buffers written to it, so that a table is copied only once."""
+
+    closed = False
+    write = list.append
+
+
 def encode(table: pa.Table, compression: str | None = None) -> bytes:
     """Serialize a table. Compression costs more CPU time than it saves."""
-    stream = pa.BufferOutputStream()
+    stream = _Parts()
     options = pa.ipc.IpcWriteOptions(compression=compression) if compression else None
-    with pa.ipc.new_stream(stream, table.schema, options=options) as writer:
+    with pa.ipc.new_stream(pa.PythonFile(stream, "w"), table.schema, options=options) as writer:
         writer.write_table(table)
-    payload: bytes = stream.getvalue().to_pybytes()
-    return payload
+    return b"".join(stream)
 
 
 def decode(payload: bytes) -> pa.Table:

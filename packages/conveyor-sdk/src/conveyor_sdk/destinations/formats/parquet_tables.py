@@ -89,12 +89,15 @@ def _arrow_type(kind: Any) -> pa.DataType:
     return pa.list_(_arrow_type(kind[0])) if isinstance(kind, list) else scalar_types()[kind]
 
 
-def parquet_of(parts: Sequence[Any], columns: Mapping[str, Any]) -> bytes:
+def parquet_of(
+    parts: Sequence[Any], columns: Mapping[str, Any], *, is_temporary: bool = False
+) -> bytes:
     """Return a Parquet file.
 
     Args:
         parts: Rows from `parquet_rows.typed` and tables from `typed_table`, in order.
         columns: Their settled column types.
+        is_temporary: Whether to omit dictionaries and statistics, which take most of the time.
     """
     schema = pa.schema(_arrow_type(columns))
     tables = []
@@ -104,7 +107,12 @@ def parquet_of(parts: Sequence[Any], columns: Mapping[str, Any]) -> bytes:
         else:
             tables += [_with_schema(one, schema) for one in some]
     file = pa.BufferOutputStream()
-    parquet.write_table(pa.concat_tables(tables), file)
+    parquet.write_table(
+        pa.concat_tables(tables),
+        file,
+        use_dictionary=not is_temporary,
+        write_statistics=not is_temporary,
+    )
     return bytes(file.getvalue())
 
 

@@ -69,6 +69,7 @@ class ObjectStoreDestination(Database):
     """
 
     keeps_answers = False
+    _rewrites_objects = False
 
     def __init__(self, location: str | Path, *, store: ObjectStore | None = None) -> None:
         self._store = _store_at(location) if store is None else store
@@ -92,7 +93,7 @@ class ObjectStoreDestination(Database):
             self._columns.refresh(others_wrote=manifest.tag != self._own)
             transaction = ObjectTransaction(manifest, Objects(self._stored_columns))
             yield transaction
-            objects = transaction.connection.whole()
+            objects = transaction.connection.whole(is_temporary=self._rewrites_objects)
             # Records without rows cannot cause duplicates, so they need no commit. A new database
             # name does.
             if objects or NAME_STAGE in transaction.written or transaction.frees_space:

@@ -119,21 +119,24 @@ class Objects:
         """Return the columns of each name that has any, including those of earlier objects."""
         return {name: parquet_rows.settled(one) for name, one in self._columns.items() if one}
 
-    def whole(self) -> dict[str, bytes]:
+    def whole(self, *, is_temporary: bool = False) -> dict[str, bytes]:
         """Return the content of each object, by the name that the handler gave it."""
         by_name: dict[str, list[_Line]] = {}
         for name, line, _ in self._lines:
             by_name.setdefault(name, []).append(line)
         columns = self.columns()
-        return {name: _content(name, one, columns.get(name, {})) for name, one in by_name.items()}
+        return {
+            name: _content(name, one, columns.get(name, {}), is_temporary=is_temporary)
+            for name, one in by_name.items()
+        }
 
 
-def _content(name: str, lines: list[Any], columns: Columns) -> bytes:
+def _content(name: str, lines: list[Any], columns: Columns, *, is_temporary: bool) -> bytes:
     row_format = format_of(name)
     if row_format.parquet:
         from conveyor_sdk.destinations.formats.parquet_tables import parquet_of  # noqa: PLC0415 - needs pyarrow
 
-        return parquet_of(lines, columns)
+        return parquet_of(lines, columns, is_temporary=is_temporary)
     if not all(isinstance(line, bytes) for line in lines):
         lines = [
             _csv_text(line, columns, row_format.delimiter)
