@@ -1,4 +1,4 @@
-"""A SQL stage on real processes: captured rows, a refreshed reference table, and large results."""
+"""A SQL stage on real processes: captured rows, reference tables, large results, several files."""
 
 from __future__ import annotations
 
@@ -107,3 +107,18 @@ def test_a_table_grows_fifty_times(tmp_path: Path) -> None:
     ) as process:
         assert process.wait() == 0
     assert written(tmp_path) == [("north", 250_000)]
+
+
+def test_no_row_of_large_overlapping_files_is_late(tmp_path: Path) -> None:
+    for server in "abc":
+        (tmp_path / f"{server}.csv").write_text("\n".join(["seen", *map(str, range(360_000))]))
+    with running(
+        tmp_path,
+        'source: connector/files, config: {path: "*.csv", eventTime: seen, '
+        "types: {seen: {type: time, format: unix}}}",
+        "query: \"SELECT count(*) AS n FROM input GROUP BY date_trunc('hour', seen)\"",
+        "SELECT n, count(*) AS hours FROM input GROUP BY n",
+        "mode: upsert, key: n",
+    ) as process:
+        assert process.wait() == 0
+    assert written(tmp_path) == [(3 * 3600, 100)]

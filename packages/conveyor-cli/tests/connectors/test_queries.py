@@ -167,6 +167,10 @@ def test_sql_accepts_a_file_with_only_a_header():
     assert ([one["name"] for one in result["columns"]], result["rows"]) == (["hour", "cents"], [])
 
 
+def test_sql_does_not_warn_about_sorted_files_that_overlap():
+    assert not result_of(HOURLY, "sales.csv", "sales.csv", "--type", "cents=integer")["warnings"]
+
+
 def test_sql_warns_about_disorder_numbers_as_text_and_empty_cells():
     with Path("sales.csv").open("a") as file:
         file.write("007;;2025-03-01T09:00:00Z\n")

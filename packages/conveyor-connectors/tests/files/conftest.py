@@ -8,7 +8,7 @@ import pytest
 
 from conveyor_connectors.sources.files import FilesSource
 from conveyor_sdk import Busy, Context
-from conveyor_sdk.source_events import Backlog
+from conveyor_sdk.source_events import Backlog, WatermarkLimit
 
 
 @dataclass
@@ -18,6 +18,7 @@ class Loaded:
     bad: list = field(default_factory=list)
     tables: list = field(default_factory=list)
     backlogs: list = field(default_factory=list)
+    limits: list = field(default_factory=list)
     busy: str = ""
 
     @property
@@ -30,6 +31,9 @@ class Loaded:
     def add(self, item):
         if isinstance(item, Backlog):
             self.backlogs.append(item.records)
+            return
+        if isinstance(item, WatermarkLimit):
+            self.limits.append(item)
             return
         table, offsets = item
         self.tables.append(table)

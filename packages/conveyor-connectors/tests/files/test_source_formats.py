@@ -10,6 +10,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 import xlsxwriter
+import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import ValidationError
@@ -254,3 +255,12 @@ def test_a_broken_file_sends_nothing_and_is_explained(load, inbox, name, monkeyp
 def test_a_mistake_is_found_by_validation(config):
     with pytest.raises(ValidationError):
         FilesSource.model_validate({"path": "inbox", **config})
+
+
+@pytest.mark.parametrize("column", ["seen", "seen: local"])
+def test_the_advice_for_an_event_time_without_an_offset_works(load, inbox, column):
+    (inbox / "a.csv").write_text(f"n,{column}\n1,2025-03-01 10:00:00\n")
+    (bad,) = load(eventTime=column).bad
+    advised = yaml.safe_load(bad.reason.split("`")[1])
+    (time,) = load(eventTime=column, **advised).column(column)
+    assert time.isoformat() == "2025-03-01T10:00:00+00:00"

@@ -5,6 +5,8 @@ import uuid
 from contextlib import closing
 from dataclasses import replace
 
+import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 from harness.servers.minio import CREDENTIALS
 
@@ -80,3 +82,22 @@ def test_the_policy_decides_on_credentials_and_endpoints():
         S3Settings(endpoint="http://localhost:9000", **KEYS).check(policy, "s3://shop/in")
     with pytest.raises(Forbidden, match="`read`"):
         S3Settings(**KEYS).check(policy, "s3://shop/inner")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", ["csv", "csv.gz", "csv.zst", "parquet"])
+def test_an_unread_object_limits_the_watermark(load, put, s3, kind):
+    times, parquet = range(7, 50_000), pa.BufferOutputStream()
+    pq.write_table(pa.table({"t": times}), parquet)
+    text = "\n".join(["t", *map(str, times)]).encode()
+    data = {
+        "csv": text,
+        "csv.gz": gzip.compress(text),
+        "csv.zst": pa.compress(text, "zstd"),
+        "parquet": parquet.getvalue(),
+    }
+    put(f"{kind}/a.csv", b"t\n9\n")
+    put(f"{kind}/b.{kind}", bytes(data[kind]))
+    types = {"t": {"type": "time", "format": "unix"}}
+    loaded = load(path=f"s3://{BUCKET}/{kind}/", s3=s3, eventTime="t", types=types)
+    assert loaded.limits[0].time_us == 7_000_000

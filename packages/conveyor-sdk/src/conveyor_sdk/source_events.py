@@ -33,6 +33,24 @@ class Backlog:
     records: int
 
 
+LOWEST_WATERMARK_LIMIT, NO_WATERMARK_LIMIT = -(2**63), 2**63 - 1
+
+
+@dataclass(frozen=True, slots=True)
+class WatermarkLimit:
+    """Holds a partition's watermark back, because older records will follow.
+
+    It needs stable offsets, and applies until the next one. Older sidecars ignore it.
+
+    Attributes:
+        offset: The first offset that it applies to, which must not have been yielded yet.
+        time_us: For the watermark, later event times count as this one, in Unix microseconds.
+    """
+
+    offset: int
+    time_us: int
+
+
 @dataclass(frozen=True, slots=True)
 class ReplicationLag:
     """Reports how far a partition is behind the log of a database, for status and metrics.

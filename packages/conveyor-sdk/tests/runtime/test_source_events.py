@@ -11,6 +11,7 @@ from conveyor_sdk import Advance, Backlog, DefinitionError, Record, Unreadable, 
 from conveyor_sdk._runtime.sources.source_stream import SourceStream
 from conveyor_sdk.carrier import RECORD_BYTES_MAX
 from conveyor_sdk.context import context_of
+from conveyor_sdk.source_events import WatermarkLimit
 from conveyor_sdk.testing import run_pipeline
 from conveyor_sdk.wire import record_pb2, source_pb2, tables_pb2
 
@@ -241,3 +242,23 @@ async def test_the_options_are_described_or_rejected():
         yielding(origin="x" * 257)
     with pytest.raises(DefinitionError, match="ctx as its last parameter"):
         yielding().ended(lambda ctx, position: None)
+
+
+@pytest.mark.parametrize(("understands", "expected"), [(EVERYTHING, [5, 9]), ([], [])])
+def test_a_batch_follows_the_lowest_watermark_limit_of_its_rows(understands, expected):
+    limits = [WatermarkLimit(0, 7), WatermarkLimit(1, 5), WatermarkLimit(2, 9)]
+    origin = yielding(*limits, *((b"x", n) for n in range(3)), stable_offsets=True)
+
+    async def read():
+        async with opened(origin, understands) as sidecar:
+            sidecar.grant(records=2)
+            found = [await sidecar.answer()]
+            while 1 not in found[-1].batch.offsets:
+                found.append(await sidecar.answer())
+            return found + await sidecar.rest()
+
+    limit, by_offset = None, {}
+    for answer in asyncio.run(read()):
+        limit = answer.progress.watermark_limit_us or limit
+        by_offset |= dict.fromkeys(answer.batch.offsets, limit)
+    assert [by_offset[n] for n in (1, 2) if by_offset[n]] == expected

@@ -14,6 +14,7 @@ import pyarrow as pa
 
 from conveyor_cli.connectors.samples import Sample
 from conveyor_connectors.files.batches import FULL_BYTES
+from conveyor_connectors.files.unread_files import FILES_MAX
 from conveyor_operations.pipelines.queries import StageQuery
 from conveyor_registry.core.data_effects import counted
 from conveyor_sdk import sink
@@ -101,12 +102,18 @@ def empty_cell_warnings(query: StageQuery, name: str, sample: Sample) -> Iterato
             )
 
 
-def disorder_warnings(name: str, table: pa.Table, column: str) -> Iterator[str]:
-    """Warn about the rows that the default watermark could overtake, depending on timing."""
-    times = row_times(table, column).drop_null().cast(pa.int64()).to_numpy()
-    delays_s = (np.maximum.accumulate(times) - times) / 1e6
+def disorder_warnings(name: str, sample: Sample, column: str) -> Iterator[str]:
+    """Warn about the rows that the default watermark could overtake, depending on timing.
+
+    Only the order within each file matters, unless there are too many for the source to inspect.
+    """
+    times = row_times(sample.rows, column).cast(pa.int64()).to_numpy(zero_copy_only=False)
+    ends = np.cumsum(sample.file_rows if len(sample.file_rows) <= FILES_MAX else [len(times)])
+    delays_s = (
+        np.concatenate([np.fmax.accumulate(one) - one for one in np.split(times, ends)]) / 1e6
+    )
     if count := int((delays_s > OUT_OF_ORDER_S).sum()):
         yield (
             f"{name} is not sorted by {column}, so {counted(count, 'row')} could be late; give the "
-            f"stage `lateness: {math.ceil(delays_s.max() / 60)}m` or more"
+            f"stage `lateness: {math.ceil(np.nanmax(delays_s) / 60)}m` or more"
         )

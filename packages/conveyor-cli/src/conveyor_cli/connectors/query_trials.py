@@ -107,7 +107,7 @@ class Trial:
             sample = read[name] = samples.read(name, time)
             self.dead_letters += sample.bad_rows
             if time and sample.event_time:
-                self.warnings += disorder_warnings(name, sample.rows, sample.event_time)
+                self.warnings += disorder_warnings(name, sample, sample.event_time)
         tables = {name: one.rows for name, one in read.items()}
         # As in a stage, `input` has the streams that the query does not name.
         others = [tables[name] for name in samples.streams if name == "input" or name not in times]

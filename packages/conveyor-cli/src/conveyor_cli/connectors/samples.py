@@ -34,12 +34,14 @@ class Sample(NamedTuple):
         event_time: The column with the event times, if any.
         bad_rows: Why the source would dead-letter each of the other rows.
         is_csv: Whether any file is a CSV file, as far as its path or the settings tell.
+        file_rows: The number of rows in each file.
     """
 
     rows: pa.Table
     event_time: str | None
     bad_rows: list[str]
     is_csv: bool
+    file_rows: list[int]
 
 
 class Samples:
@@ -105,12 +107,13 @@ class Samples:
 
     def _read(self, name: str, config: dict[str, Any]) -> Sample:
         parts, bad_rows, is_csv = [], list[str](), False
+        policy, file_rows = Policy(read=("/",)), list[int]()
         try:
             for path in self._paths[name]:
                 flat = config | {"path": path}
                 source = parse_config(FilesSource, flat, written=flat)
                 is_csv |= source.format_of(path) == "csv"
-                parts.append(read_files(source, Policy(read=("/",)), MEMORY_BYTES, bad_rows.append))
+                parts.append(read_files(source, policy, MEMORY_BYTES, bad_rows.append, file_rows))
             rows = pa.concat_tables(parts, promote_options="permissive")
         except DocumentRefused as error:
             why = "; ".join(f"{one.where or 'config'}: {one.text}" for one in error.problems)
@@ -121,7 +124,7 @@ class Samples:
             raise _unreadable(bad_rows[0])
         if time := config.get("eventTime"):
             rows = with_event_time(rows, time)  # A file without rows has only text columns.
-        return Sample(rows, time, bad_rows, is_csv)
+        return Sample(rows, time, bad_rows, is_csv, file_rows)
 
     def _targets(self, option: str, separator: str) -> tuple[list[str], str]:
         name, _, rest = option.partition(separator)

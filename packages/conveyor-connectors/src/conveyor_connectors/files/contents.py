@@ -90,7 +90,19 @@ def checksum(file: BinaryIO, size: int) -> int:
 
 def compression_of(file: BinaryIO) -> str:
     """Return `gzip`, `zstd` or an empty string, according to a file's first bytes."""
-    start = os.pread(file.fileno(), 4, 0)
+    return _compression(os.pread(file.fileno(), 4, 0))
+
+
+def head(file: BinaryIO, size: int) -> bytes:
+    """Return up to `size` bytes of a file's content, expanded if it is compressed."""
+    data = file.read(size)
+    if not (compression := _compression(data)):
+        return data
+    file.seek(0)
+    return bytes(pa.CompressedInputStream(file, compression).read(size))
+
+
+def _compression(start: bytes) -> str:
     return next((name for magic, name in _MAGIC.items() if start.startswith(magic)), "")
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import stat
 from collections.abc import Generator, Iterator, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, NamedTuple, Protocol
@@ -47,6 +48,9 @@ class Location(Protocol):
     def open_each(self, names: Sequence[str]) -> Generator[Opened | None, None, None]:
         """Open files in turn, for the caller to close. Yield None for a file that is gone."""
 
+    def peek(self, name: str) -> AbstractContextManager[BinaryIO]:
+        """Open a file of which little is read. The result may have no file descriptor."""
+
     def shown(self, name: str) -> str:
         """Return a file's whole path, for a message."""
 
@@ -84,6 +88,12 @@ class Directory:
         base = self._base()
         for name in names:
             yield self._open(base / name)
+
+    def peek(self, name: str) -> BinaryIO:
+        """Open a file of which little is read."""
+        if (opened := self._open(self._base() / name)) is None:
+            raise Busy(f"{self.shown(name)} was removed before it was read")
+        return opened.file
 
     def shown(self, name: str) -> str:
         """Return a file's whole path, for a message."""

@@ -11,13 +11,15 @@ import logging
 import time
 from collections.abc import AsyncGenerator, Generator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import aclosing, closing
+from contextlib import aclosing, closing, suppress
 from itertools import islice
 from typing import TypeVar
 
 from conveyor_connectors.files.file_reader import Batches, FileReader
 from conveyor_connectors.files.history import PAGE_FILES, History
 from conveyor_connectors.files.locations import Listed, Location
+from conveyor_connectors.files.unread_files import UnreadFiles
+from conveyor_sdk import Busy
 from conveyor_sdk.source_events import Backlog
 
 T = TypeVar("T")
@@ -34,10 +36,19 @@ class Reading:
         location: Where the files are.
         reader: Reads them.
         history: The claimed journal.
+        unread: Limits the watermark, if the source is bounded and has event times.
     """
 
-    def __init__(self, path: str, location: Location, reader: FileReader, history: History) -> None:
+    def __init__(
+        self,
+        path: str,
+        location: Location,
+        reader: FileReader,
+        history: History,
+        unread: UnreadFiles | None,
+    ) -> None:
         self._path, self._location, self._reader, self._history = path, location, reader, history
+        self._unread = unread
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="files")
         self._unread_bytes = self._read_bytes = 0.0
         self._read_rows = 0
@@ -45,14 +56,19 @@ class Reading:
     async def items(self, resume: int, interval_s: float | None) -> Items:
         """Yield what the source yields. With an interval, continue to list forever."""
         try:
+            is_listed = False
+            if self._unread is not None:  # New files limit the watermark of repeated rows too.
+                with suppress(Busy):  # The error recurs after those rows.
+                    await self._list(resume, interval_s)
+                    is_listed = True
             while entries := await self._history.unfinished(resume):
                 async with aclosing(self._sent(self._reader.repeat(entries, resume))) as items:
                     async for item in items:
                         yield item
                 resume = entries[-1].end
             while True:
-                if not await self._list() and interval_s is None:
-                    _log.warning("no file matches %s", self._path)
+                if not is_listed:
+                    await self._list(resume, interval_s)
                 after = ""
                 while candidates := await self._history.candidates(after):
                     async with aclosing(self._sent(self._reader.read(candidates))) as items:
@@ -66,21 +82,27 @@ class Reading:
         finally:
             self._thread.shutdown(wait=False)
 
-    async def _list(self) -> int:
-        """Store a new listing, and return the number of files."""
+    async def _list(self, resume: int, interval_s: float | None) -> None:
+        """Store a new listing, and inspect the unread files."""
         started, count = time.monotonic(), 0
         async with aclosing(self._in_thread(_pages(self._location.files()))) as pages:
             async for page in pages:
                 await self._history.add_listed(page, started)
                 count += len(page)
         self._unread_bytes = await self._history.finish_listing(started)
-        return count
+        if not count and interval_s is None:
+            _log.warning("no file matches %s", self._path)
+        if self._unread is not None:
+            files = await self._history.unfinished(resume) + await self._history.candidates("")
+            await asyncio.wrap_future(self._thread.submit(self._unread.inspect, files))
 
     async def _sent(self, batches: Batches) -> Items:
         async with aclosing(self._in_thread(batches)) as ahead:
             async for batch in ahead:
                 if batch.entries or batch.seen:
                     await self._history.record(batch.entries, batch.seen)
+                if self._unread is not None and (limit := self._unread.limit_for(batch)):
+                    yield limit
                 for item in batch.tables():
                     yield item
                 if batch.stored_bytes:

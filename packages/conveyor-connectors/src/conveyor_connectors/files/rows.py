@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from typing import Any
 
@@ -14,7 +15,7 @@ from conveyor_connectors.files.row_settings import RowSettings
 from conveyor_sdk.readers.columns import UnreadableError
 from conveyor_sdk.readers.row_offsets import TEXT_CHARACTERS_MAX, BadRow, without
 from conveyor_sdk.tables.json_rows import to_records
-from conveyor_sdk.tables.row_metadata import Columns
+from conveyor_sdk.tables.row_metadata import Columns, row_times
 
 ALL_BAD_ROWS = 20
 """If a file starts with this many rows that are all bad, the file is at fault and not the rows."""
@@ -61,6 +62,12 @@ def finished_rows(
         yield Piece(table, places, bad_rows)
 
 
+def valid_times(table: pa.Table, settings: RowSettings) -> pa.Array:
+    """Return the event times of the parsed rows that fit their types, in Unix microseconds."""
+    typed = _typed(Piece(table, np.arange(len(table))), settings).table
+    return row_times(typed, settings.event_time or "").cast(pa.int64())
+
+
 def _from(piece: Piece, start: int) -> Piece:
     first = int(np.searchsorted(piece.places, start))
     bad_rows = [bad for bad in piece.bad_rows if bad.offset >= start]
@@ -76,8 +83,9 @@ def _typed(piece: Piece, settings: RowSettings) -> Piece:
         converted, failed = cast_column(column, cast)
         if converted is not column:
             table = table.set_column(table.schema.get_field_index(name), name, converted)
-        advice = "" if name in settings.types else " for this column in `types`"
-        faults = {row: f"column {name!r}: {why}{advice}" for row, why in failed.items()} | faults
+        if name not in settings.types:
+            failed = {row: _with_advice(why, name) for row, why in failed.items()}
+        faults = {row: f"column {name!r}: {why}" for row, why in failed.items()} | faults
     if not faults:
         return piece._replace(table=table)
     texts = to_records(piece.table.take(list(faults)), Columns()).payloads
@@ -92,6 +100,14 @@ def _typed(piece: Piece, settings: RowSettings) -> Piece:
     ]
     good = without(len(table), faults)
     return Piece(table.filter(good), piece.places[good], sorted([*piece.bad_rows, *bad_rows]))
+
+
+def _with_advice(why: str, column: str) -> str:
+    """Say how to declare an event-time column that is not in `types`."""
+    if not why.endswith("set timeZone"):
+        return f"{why} for this column in `types`"
+    key = column if column.isidentifier() else json.dumps(column, ensure_ascii=False)
+    return f"{why}, as in `types: {{{key}: {{type: time, timeZone: UTC}}}}`"
 
 
 def _is_event_time(kind: Any) -> bool:

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+import io
 from collections import deque
 from collections.abc import Generator, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import timedelta
 from itertools import islice
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, BinaryIO, NamedTuple, cast
 
-from obstore import exceptions
+from obstore import exceptions, open_reader
 
 from conveyor_connectors.files.contents import Scratch
 from conveyor_connectors.files.locations import RETRY_S, Listed, Opened
@@ -21,12 +22,13 @@ from conveyor_sdk import Busy
 from conveyor_sdk.destinations.error_messages import storage_error_text
 
 if TYPE_CHECKING:
-    from obstore import ObjectMeta
+    from obstore import ObjectMeta, ReadableFile
     from obstore.store import S3Store
 
 REQUESTS = 8
 """The number of objects that are requested at once."""
 PART_BYTES = 8 * 1024 * 1024
+PEEK_BYTES = 64 * 1024
 TIMEOUT = timedelta(seconds=20)
 
 
@@ -35,6 +37,23 @@ class _Start(NamedTuple):
 
     meta: ObjectMeta
     data: bytes | None
+
+
+class _RemoteFile(io.RawIOBase):
+    """Gives an object's reader the interface that Arrow needs."""
+
+    def __init__(self, reader: ReadableFile) -> None:
+        self._reader = reader
+
+    def readable(self) -> bool:
+        return True
+
+    def read(self, size: int = -1, /) -> bytes:
+        left = max(0, self._reader.size - self._reader.tell())
+        return bytes(self._reader.read(left if size < 0 else min(size, left))) if left else b""
+
+    def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
+        return self._reader.seek(offset, whence)
 
 
 class Bucket:
@@ -89,6 +108,15 @@ class Bucket:
                 yield opened
         finally:
             pool.shutdown(wait=False, cancel_futures=True)
+
+    @contextmanager
+    def peek(self, name: str) -> Iterator[BinaryIO]:
+        """Open a listed object, and download only the ranges that are read."""
+        store = self._connect()
+        self._policy.check_objects(self.shown(name))
+        with self._explained(self.shown(name)):
+            reader = open_reader(store, self._prefix() + name, buffer_size=PEEK_BYTES)
+            yield cast(BinaryIO, _RemoteFile(reader))
 
     def shown(self, name: str) -> str:
         """Return an object's URL."""

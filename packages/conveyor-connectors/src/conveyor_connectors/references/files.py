@@ -39,8 +39,12 @@ def read_files(
     policy: Policy,
     bytes_max: int,
     on_bad_row: Callable[[str], None] = _fail,
+    file_rows: list[int] | None = None,
 ) -> pa.Table:
-    """Return the rows of all matching files, with columns matched by name, or raise `Busy`."""
+    """Return the rows of all matching files, with columns matched by name, or raise `Busy`.
+
+    The number of rows in each file is appended to `file_rows`.
+    """
     assert config.path is not None
     location = location_of(config.path, (), config.s3, policy, Scratch(None))
     with closing(location.files()) as listing:
@@ -48,11 +52,12 @@ def read_files(
     if not 0 < len(names) <= FILES_MAX:
         count = f"more than {FILES_MAX:,}" if names else "no"
         raise Busy(f"{count} files match {config.path}; check `path`")
-    tables, size = [], 0
+    tables, size = list[pa.Table](), 0
     with closing(location.open_each(names)) as files:
         for name, opened in zip(names, files, strict=True):
             if opened is None:
                 raise Busy(f"{location.shown(name)} was removed before it was read")
+            first = len(tables)
             with opened.file, ExitStack() as stack:
                 for table in _tables(
                     name, location.shown(name), opened, config, stack, on_bad_row=on_bad_row
@@ -60,6 +65,8 @@ def read_files(
                     tables.append(table)
                     if (size := size + table.nbytes) > bytes_max:
                         raise Busy(f"{config.path} exceeds `maxMemory`; raise it, or set `columns`")
+            if file_rows is not None:
+                file_rows.append(sum(map(len, tables[first:])))
     try:
         whole = _united(list(filter(len, tables)) or tables)
     except pa.ArrowException as error:

@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import aclosing, closing
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Annotated, Literal
 
@@ -25,6 +26,8 @@ if TYPE_CHECKING:
 
 PRUNE_EVERY_S = 3600.0
 CHECKED_FILES = 1000
+INSPECTED_OBJECTS = 16
+"""The number of objects whose first event time is requested at once."""
 
 
 class _Selection(Settings):
@@ -91,12 +94,14 @@ class FilesSource(RowSettings, _Selection, Connector):
         from conveyor_connectors.files import history  # noqa: PLC0415
         from conveyor_connectors.files.contents import Scratch  # noqa: PLC0415
         from conveyor_connectors.files.file_reader import FileReader, Rules  # noqa: PLC0415
+        from conveyor_connectors.files.first_times import first_time  # noqa: PLC0415
         from conveyor_connectors.files.reading import Reading  # noqa: PLC0415
+        from conveyor_connectors.files.unread_files import KnownTimes, UnreadFiles  # noqa: PLC0415
         from conveyor_connectors.journal.journal import Journal  # noqa: PLC0415
 
         check_access(self.path, stage.policy)
         journal = Journal(stage, history.TABLES)
-        prune_at = 0.0
+        prune_at, times = 0.0, KnownTimes()
 
         @source(
             name=stage.service,
@@ -114,7 +119,11 @@ class FilesSource(RowSettings, _Selection, Connector):
             rules = Rules(self.settle_ms / 1000 if settles else None, self.changed)
             reader = FileReader(location, self, rules, scratch, known.end)
             interval_ms = self.interval_ms or (10_000 if is_s3(self.path) else 1000)
-            reading = Reading(self.path, location, reader, known)
+            unread = None
+            if self.event_time and not self.watch:
+                inspect = partial(first_time, location=location, settings=self, scratch=scratch)
+                unread = UnreadFiles(inspect, times, INSPECTED_OBJECTS if is_s3(self.path) else 1)
+            reading = Reading(self.path, location, reader, known, unread)
             items = reading.items(first, interval_ms / 1000 if self.watch else None)
             try:
                 async with aclosing(items):

@@ -26,6 +26,7 @@ from conveyor_sdk.carrier.table_paths import cut_path
 from conveyor_sdk.context import context_of
 from conveyor_sdk.errors import SdkError
 from conveyor_sdk.handlers.sources import Source
+from conveyor_sdk.source_events import LOWEST_WATERMARK_LIMIT, NO_WATERMARK_LIMIT
 from conveyor_sdk.testing.results import PIPELINE, DeadLetter, PipelineRun
 from conveyor_sdk.testing.scenario import Scenario
 from conveyor_sdk.testing.topology import Stage
@@ -48,6 +49,7 @@ class _SourceBatch:
         cut: The first and the end offset, if it is a cut of several rows.
         path: The path of its records.
         times: The acknowledged event times that the watermark does not follow yet.
+        limit_us: Its watermark limit.
     """
 
     open: int
@@ -56,6 +58,7 @@ class _SourceBatch:
     cut: tuple[int, ...] = ()
     path: int = 0
     times: list[int] = field(default_factory=list)
+    limit_us: int = NO_WATERMARK_LIMIT
 
 
 class Arrival(NamedTuple):
@@ -89,6 +92,7 @@ class _OpenPartition:
         self.name = name
         self.committed = b""
         self.read = 0
+        self.limit_us = NO_WATERMARK_LIMIT
         self.is_read = False
         """Whether the partition is finished or the record limit has been reached."""
         self.batches: deque[_SourceBatch] = deque()  # Bounded by the disorder.
@@ -208,7 +212,8 @@ class SourceReader:
         for arrival in arrivals:
             batch = arrival.batch
             batch.open -= 1
-            batch.times += [] if arrival.event_time is None else [arrival.event_time]
+            if arrival.event_time is not None and batch.limit_us != LOWEST_WATERMARK_LIMIT:
+                batch.times.append(min(arrival.event_time, batch.limit_us))
             # The other key buckets of a cut can have earlier rows.
             if not (batch.cut and batch.open):
                 times += batch.times
@@ -273,6 +278,8 @@ class SourceReader:
             if (batch := answer.batch) is not None:
                 partition.read += len(batch.offsets) + len(batch.oversize)
                 again.update(zip(batch.offsets, _bodies(batch), strict=True))
+            elif answer.progress is not None and answer.progress.HasField("watermark_limit_us"):
+                partition.limit_us = answer.progress.watermark_limit_us
             elif answer.progress is None and answer.backlog is None:
                 why = why if answer.failure is None else answer.failure.reason
                 break
@@ -319,7 +326,10 @@ class SourceReader:
         return self._has_next()
 
     async def _advance(self, partition: _OpenPartition, progress: source_pb2.LogProgress) -> None:
-        """Queue a position without records behind the batches that were read."""
+        """Queue a position without records behind the batches that were read, or note a limit."""
+        if progress.HasField("watermark_limit_us"):
+            partition.limit_us = progress.watermark_limit_us
+            return
         position = progress.position
         if self._source.stable_offsets:
             position = progress.next_offset.to_bytes(8, "big")
@@ -344,6 +354,7 @@ class SourceReader:
         else:
             position = (batch.offsets[-1] + 1).to_bytes(8, "big") if stable else batch.positions[-1]
         sent = _SourceBatch(len(records), position, len(records) + len(batch.oversize))
+        sent.limit_us = partition.limit_us
         count = sum(read_u32(batch.rows)) if batch.rows else len(records)
         if batch.rows and count > 1:
             sent.cut = (batch.first_offset, batch.offsets[-1] + 1)

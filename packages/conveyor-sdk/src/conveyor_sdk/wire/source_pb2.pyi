@@ -35,6 +35,8 @@ class _SourceFeatureEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_SourceF
     """`ReadResponse.backlog`."""
     SOURCE_FEATURE_OVERSIZE_RECORD: _SourceFeature.ValueType  # 3
     """`Oversize.record`."""
+    SOURCE_FEATURE_WATERMARK_LIMIT: _SourceFeature.ValueType  # 4
+    """`LogProgress.watermark_limit_us`."""
 
 class SourceFeature(_SourceFeature, metaclass=_SourceFeatureEnumTypeWrapper): ...
 
@@ -45,6 +47,8 @@ SOURCE_FEATURE_BACKLOG: SourceFeature.ValueType  # 2
 """`ReadResponse.backlog`."""
 SOURCE_FEATURE_OVERSIZE_RECORD: SourceFeature.ValueType  # 3
 """`Oversize.record`."""
+SOURCE_FEATURE_WATERMARK_LIMIT: SourceFeature.ValueType  # 4
+"""`LogProgress.watermark_limit_us`."""
 Global___SourceFeature: _TypeAlias = SourceFeature  # noqa: Y015
 
 @_typing.final
@@ -348,6 +352,7 @@ class LogProgress(_message.Message):
     LOG_IDENTITY_FIELD_NUMBER: _builtins.int
     NEXT_OFFSET_FIELD_NUMBER: _builtins.int
     POSITION_FIELD_NUMBER: _builtins.int
+    WATERMARK_LIMIT_US_FIELD_NUMBER: _builtins.int
     partition: _builtins.str
     log_identity: _builtins.bytes
     """Identifies the log that the following offsets refer to, such as a Kafka topic ID. Opaque and at
@@ -360,6 +365,12 @@ class LogProgress(_message.Message):
     """
     position: _builtins.bytes
     """Where to resume after everything that has been sent. It is committed once that is acknowledged."""
+    watermark_limit_us: _builtins.int
+    """Announces that older records will follow: for the watermark, the event times of the following
+    batches count as at most this time, in Unix microseconds. The limit applies until the next one,
+    or until the partition is closed. The lowest value stops the watermark, and the highest removes
+    the limit. Requires `stable_offsets`. If it is set, the fields 2 to 4 are ignored.
+    """
     def __init__(
         self,
         *,
@@ -367,12 +378,15 @@ class LogProgress(_message.Message):
         log_identity: _builtins.bytes = ...,
         next_offset: _builtins.int = ...,
         position: _builtins.bytes = ...,
+        watermark_limit_us: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_watermark_limit_us", b"_watermark_limit_us", "watermark_limit_us", b"watermark_limit_us"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["log_identity", b"log_identity", "next_offset", b"next_offset", "partition", b"partition", "position", b"position"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_watermark_limit_us", b"_watermark_limit_us", "log_identity", b"log_identity", "next_offset", b"next_offset", "partition", b"partition", "position", b"position", "watermark_limit_us", b"watermark_limit_us"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__watermark_limit_us: _TypeAlias = _typing.Literal["watermark_limit_us"]  # noqa: Y015
+    _WhichOneofArgType__watermark_limit_us: _TypeAlias = _typing.Literal["_watermark_limit_us", b"_watermark_limit_us"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__watermark_limit_us) -> _WhichOneofReturnType__watermark_limit_us | None: ...
 
 Global___LogProgress: _TypeAlias = LogProgress  # noqa: Y015
 

@@ -150,8 +150,9 @@ class SourceReader:
                 self._take(response.batch)
             elif response.progress:
                 check_progress(response.progress, stable=self._stable)
-                self._log_identity = response.progress.log_identity
-                self._next_offset = max(self._next_offset, response.progress.next_offset)
+                if not response.progress.HasField("watermark_limit_us"):
+                    self._log_identity = response.progress.log_identity
+                    self._next_offset = max(self._next_offset, response.progress.next_offset)
         except (ProtocolError, MalformedMessage, BatchRejected) as error:
             remedy = _OFFSETS_REMEDY if self._stable else _POSITIONS_REMEDY
             raise Violation(str(error), remedy) from None

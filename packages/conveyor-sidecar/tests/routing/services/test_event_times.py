@@ -7,7 +7,7 @@ import pytest
 from conveyor_sdk.carrier import record_field
 from conveyor_sdk.carrier.frame import write_u32
 from conveyor_sdk.wire import record_pb2
-from conveyor_sidecar.routing.services.event_times import event_time_us
+from conveyor_sidecar.routing.services.event_times import event_time_us, limited
 
 
 def batch(*seconds: int | None) -> tuple[bytes, bytes]:
@@ -37,3 +37,8 @@ def test_without_a_time_or_with_a_wrong_clock_it_is_now(moment: int | None) -> N
 def test_what_has_no_date_says_nothing() -> None:
     assert event_time_us(*batch(5, -(2**62))) is None
     assert event_time_us(b"\x12\x02\xff\xff", write_u32([4])) is None
+
+
+def test_a_watermark_limit_lowers_the_time_or_withholds_it() -> None:
+    assert [limited(5, limit) for limit in (None, 9, 0, -(2**63))] == [5, 5, 0, None]
+    assert limited(None, 9) is None

@@ -15,7 +15,8 @@ is reported and the source continues. A value that cannot be encoded is handled 
 dead letter names the offending field and shows the value (`placeholders.py`).
 
 An `Advance` is sent after all earlier records, unless a later record or `Advance` replaces it.
-A `Backlog` is sent before the next batch, and a `ReplicationLag` at once. None needs credit.
+A `Backlog` is sent before the next batch, and a `ReplicationLag` at once. A `WatermarkLimit` is
+sent before the batch that it applies to. None needs credit.
 
 Tables pass through `table_queue.py`, and each of their cuts is a batch of its own.
 
@@ -41,6 +42,7 @@ from conveyor_sdk._runtime.sources.placeholders import Placeholders
 from conveyor_sdk._runtime.sources.record_items import take_record
 from conveyor_sdk._runtime.sources.row_fields import with_row_fields
 from conveyor_sdk._runtime.sources.table_queue import TableQueue, holds_table
+from conveyor_sdk._runtime.sources.watermark_limits import WatermarkLimits
 from conveyor_sdk.carrier import (
     FRAME_BYTES_MAX,
     FRAME_BYTES_TARGET,
@@ -57,7 +59,14 @@ from conveyor_sdk.handlers.sources import Source
 from conveyor_sdk.positions.log_offsets import LogOffset, LogTracker, Progress
 from conveyor_sdk.positions.position import checked_offset, log_identity
 from conveyor_sdk.record import PAYLOAD_BYTES_MAX, Record, in_source, other_fields
-from conveyor_sdk.source_events import Advance, Backlog, ReplicationLag, Unreadable, lag_listener
+from conveyor_sdk.source_events import (
+    Advance,
+    Backlog,
+    ReplicationLag,
+    Unreadable,
+    WatermarkLimit,
+    lag_listener,
+)
 from conveyor_sdk.values.codec import encode, with_payload
 from conveyor_sdk.values.json_forms import depicted
 from conveyor_sdk.wire import closed_pb2, record_pb2, source_pb2, tables_pb2
@@ -127,6 +136,7 @@ class PartitionStream:
         """The opaque position of an unsent `Advance`. It applies while it is `_last_mark`."""
         self._backlog: int | None = None
         self._sent_backlog: int | None = None
+        self._limits = WatermarkLimits()
         self._lag_write: asyncio.Future[Any] | None = None
         self._writing = False
         self._stopping = False
@@ -247,6 +257,9 @@ class PartitionStream:
                 self._note_backlog(records)
             case ReplicationLag():
                 self._note_lag(item)
+            case WatermarkLimit():
+                if source_pb2.SOURCE_FEATURE_WATERMARK_LIMIT in self._understood:
+                    self._limits.add(item)
             case (Unreadable() as unreadable, position):
                 await self._take_unreadable(unreadable, position)
             case (Advance() | Backlog() | ReplicationLag() as event, _):
@@ -349,7 +362,7 @@ class PartitionStream:
     def _take(self, item: object) -> bool:
         """Add a single record to the run. Return False if the item is a table or an event."""
         if not isinstance(item, tuple) or len(item) != 2:
-            if isinstance(item, Advance | Backlog | ReplicationLag):
+            if isinstance(item, Advance | Backlog | ReplicationLag | WatermarkLimit):
                 return False
             raise TypeError(f"a source must yield (value, position) pairs, not {depicted(item)}")
         value, position = item
@@ -467,6 +480,9 @@ class PartitionStream:
         self._writing = True
         if self._logs and (identity := self._logs.new_identity(last)) is not None:
             await self._write(self._progress(Progress(0, identity)))
+        if (limit := self._limits.change_for(first, last)) is not None:
+            progress = source_pb2.LogProgress(partition=self.name, watermark_limit_us=limit)
+            await self._write(source_pb2.ReadResponse(progress=progress).SerializeToString())
         await self._write(batch)
         self._writing = False
         self.position = self._after(last)

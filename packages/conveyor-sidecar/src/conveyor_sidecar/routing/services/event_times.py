@@ -46,3 +46,10 @@ def event_time_us(body: bytes, lengths: bytes) -> int | None:
     if moment.seconds < _SECONDS_MIN:
         return None
     return min(now_us(), moment.seconds * 1_000_000 + moment.nanos // 1_000)
+
+
+def limited(time_us: int | None, limit_us: int | None) -> int | None:
+    """Apply a source's watermark limit, if it has one, to the result of `event_time_us`."""
+    if time_us is None or limit_us is None:
+        return time_us
+    return None if limit_us < _SECONDS_MIN * 1_000_000 else min(time_us, limit_us)

@@ -54,7 +54,7 @@ from conveyor_sidecar.errors import ProtocolError
 from conveyor_sidecar.routing.client_pool import ClientPool, NotPinnedError
 from conveyor_sidecar.routing.routing_table import LocalService, RoutingTable, StageFacts
 from conveyor_sidecar.routing.services.call_failures import Status
-from conveyor_sidecar.routing.services.event_times import event_time_us, now_us
+from conveyor_sidecar.routing.services.event_times import event_time_us, limited, now_us
 from conveyor_sidecar.routing.services.gathered_batches import CheckedBatch, GatheredBatches
 from conveyor_sidecar.routing.services.missing_method import lacks_method
 from conveyor_sidecar.routing.services.replication_reports import replication_report
@@ -89,6 +89,7 @@ UNDERSTOOD = (
     source_pb2.SOURCE_FEATURE_PROGRESS_POSITION,
     source_pb2.SOURCE_FEATURE_BACKLOG,
     source_pb2.SOURCE_FEATURE_OVERSIZE_RECORD,
+    source_pb2.SOURCE_FEATURE_WATERMARK_LIMIT,
 )
 
 Post = Callable[[Event], None]
@@ -209,6 +210,7 @@ class _Stream:
         self._stable = facts is not None and facts.stable_offsets
         self._gathered = GatheredBatches(self._deliver)
         self._logs: dict[str, bytes] = {}
+        self._limits_us: dict[str, int] = {}
         """The suffix that follows the offset in each partition's positions."""
 
     def put(self, request: source_pb2.ReadRequest) -> None:
@@ -448,6 +450,7 @@ class _Stream:
         self._gathered.flush()
         if last := answer.finished or answer.revoked or answer.failure:
             self._logs.pop(last.partition, None)
+            self._limits_us.pop(last.partition, None)
         if answer.progress is not None:
             self._progress(answer.progress)
         elif answer.finished is not None:
@@ -463,6 +466,9 @@ class _Stream:
         if not self._stable:
             place = effect.source, effect.stream, progress.partition
             self._owner._post(SourceSkipped(*place, None, progress.position))
+            return
+        if progress.HasField("watermark_limit_us"):
+            self._limits_us[progress.partition] = progress.watermark_limit_us
             return
         log = self._logs[progress.partition] = LOG_MARKER + identity if identity else b""
         if offset:
@@ -509,7 +515,7 @@ class _Stream:
         self._owner._post(event)
 
     def _read(self, batch: CheckedBatch, traceparent: str) -> SourceBatchRead:
-        effect = self.effect
+        effect, limit_us = self.effect, self._limits_us.get(batch.partition)
         return SourceBatchRead(
             effect.source,
             effect.stream,
@@ -522,7 +528,7 @@ class _Stream:
             oversize_offsets=batch.oversize_offsets,
             key_hashes=self._owner._key_hashes(effect.source[0], effect.source[1], batch.body),
             traceparent=traceparent,
-            event_time_us=event_time_us(batch.body, batch.lengths),
+            event_time_us=limited(event_time_us(batch.body, batch.lengths), limit_us),
             read_us=now_us(),
             rows=batch.rows,
             first_offset=batch.first_offset,
