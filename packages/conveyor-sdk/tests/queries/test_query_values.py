@@ -13,11 +13,12 @@ import pytest
 
 from conveyor_sdk.destinations import SqliteDatabase
 from conveyor_sdk.queries.declaration import sql
+from conveyor_sdk.queries.running import bad_casts
 from conveyor_sdk.tables import ipc
 from conveyor_sdk.wire.record_pb2 import Record
 from conveyor_sdk.wire.tables_pb2 import TableInfo
 from conveyor_sdk.wire.transform_pb2 import TransformResponse
-from sdk_harness.query_calls import at, call, progress, record, table, values
+from sdk_harness.query_calls import at, bad_rows, call, progress, record, table, values
 
 SUM = "SELECT sum(n) AS v FROM input"
 HOURLY = f"{SUM} GROUP BY date_trunc('hour', seen)"
@@ -39,7 +40,7 @@ def row(value: object, **headers: str) -> Record:
     return Record(payload=json.dumps(value).encode(), headers=named)
 
 
-def columns(**lists: list[object]) -> Record:
+def columns(**lists: list[Any]) -> Record:
     rows = pa.table(lists)
     return Record(payload=ipc.encode(rows), table=TableInfo(rows=len(rows)))
 
@@ -215,3 +216,26 @@ def test_results_may_be_much_larger_than_their_table(declare: Declare) -> None:
 def test_a_nested_tuple_does_not_become_a_struct_between_steps(declare: Declare) -> None:
     query = f"SELECT v::VARCHAR AS v FROM ({HOURLY.replace('sum(n)', 'list((n, n))')})"
     assert "has a tuple" in stop_reason(call(declare(query), 0, table((0, 1))))
+
+
+@pytest.mark.parametrize("query", ["SELECT n::INT AS v FROM input", SUM.replace("(n)", "(n::INT)")])
+def test_bad_casts_are_found_without_bisection(
+    declare: Declare, monkeypatch: pytest.MonkeyPatch, query: str
+) -> None:
+    monkeypatch.setattr(bad_casts, "SEARCH_S", 600)
+    monkeypatch.delattr("conveyor_sdk.handlers.tabular.bad_rows.Isolation._bisected")
+    stage, bad = declare(query), {0: "n/a", 7: "", 20: "it's", 33: "n/a"}
+    found = bad_rows(call(stage, 0, columns(n=[bad.get(n, "1") for n in range(40)])))
+    assert found.keys() == bad.keys()
+    assert all(f"'{text}'" in found[n] for n, text in bad.items())
+    assert values(call(stage, 0, columns(n=["5"]))) == [5]
+
+
+def test_a_good_row_with_the_text_of_a_bad_cast_is_kept(declare: Declare) -> None:
+    rows = columns(n=["1"] * 19 + ["x"], note=["x"] * 20)
+    assert list(bad_rows(call(declare("SELECT n::INT, note FROM input"), 0, rows))) == [19]
+
+
+def test_a_table_of_bad_casts_is_one_dead_letter(declare: Declare) -> None:
+    (failure,) = call(declare("SELECT n::INT FROM input"), 0, columns(n=["x"] * 16)).failures
+    assert "is one dead letter" in failure.reason

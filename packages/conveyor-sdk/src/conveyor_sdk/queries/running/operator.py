@@ -15,6 +15,7 @@ from conveyor_sdk.errors import CodecError, Reject
 from conveyor_sdk.handlers.transactional.unemitted import UNKEYED
 from conveyor_sdk.queries.description import misfit
 from conveyor_sdk.queries.errors import DataError, LimitError, QueryError
+from conveyor_sdk.queries.running.bad_casts import rejection
 from conveyor_sdk.queries.running.binding import check_columns
 from conveyor_sdk.queries.running.flow import Failure, Flow, Late
 from conveyor_sdk.queries.running.graph import Graph
@@ -67,7 +68,9 @@ class QueryOperator(Operator):
                 origins = origins[flow.values(late.time, found) < late.limit]
                 rows.reject_late(np.isin(np.arange(len(table)), origins), late.why)
             raise
-        except (DataError, LimitError) as error:
+        except DataError as error:
+            raise rejection(error, table, partial(flow.push, node.name)) from None
+        except LimitError as error:
             raise Reject(str(error)) from None
         step.unfinished += [self._unfinished(step, one) for one in flow.failures]
 

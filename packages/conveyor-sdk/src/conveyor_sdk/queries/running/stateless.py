@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 import numpy as np
 import pyarrow as pa
@@ -16,6 +17,7 @@ from conveyor_sdk.handlers.tabular.batches import Batch
 from conveyor_sdk.handlers.tabular.options import TableOptions
 from conveyor_sdk.handlers.tabular.transforms import OfRecords, TableTransform
 from conveyor_sdk.queries.errors import DataError, LimitError, QueryError
+from conveyor_sdk.queries.running.bad_casts import rejection
 from conveyor_sdk.queries.running.binding import check_columns, stopping
 from conveyor_sdk.queries.running.flow import Flow
 from conveyor_sdk.queries.running.graph import Graph
@@ -95,7 +97,11 @@ class StatelessQuery(TableTransform):
         flow = self._flow(received)
         check_columns(flow, node, whole, self._flow() if may_blame else None)
         if batch.is_of_tables:
-            for result in self._results(flow, node.name, table):
+            try:
+                results = self._results(flow, node.name, table)
+            except DataError as error:
+                raise rejection(error, table, partial(self._results, flow, node.name)) from None
+            for result in results:
                 columns = self._graph.output_columns(result.schema, inherited)
                 lost_by = "" if columns.event_time else self._time_lost_by(batch)
                 yield Compressible(with_lost_time(result, lost_by), *columns)
