@@ -214,7 +214,7 @@ class RouterProcess:
         """Run the background tasks until `stopping` is set or the Raft node stops."""
         interval_s = min(1.0, self._settings.registry.sidecar_lease_secs / 5)
         duties: list[Duty] = [
-            Planner(plane).run,
+            Planner(plane, committer.finished).run,
             Autoscaling(plane).run,
             CheckpointScheduler(plane, self._settings).run,
             CanaryTrials(plane).run,

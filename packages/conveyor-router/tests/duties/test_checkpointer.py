@@ -90,6 +90,20 @@ async def test_the_log_grows_with_time_and_not_with_sidecars() -> None:
     assert passed_s >= 0.99 * rounds * 0.05
 
 
+@pytest.mark.virtual_time
+@pytest.mark.asyncio
+async def test_only_a_final_commit_wakes_the_planner() -> None:
+    checkpointer = Checkpointer()
+    async with asyncio.TaskGroup() as group:
+        duty = group.create_task(checkpointer.run(Log()))  # type: ignore[arg-type]
+        await asyncio.sleep(0)
+        await checkpointer.commit([commit(1)])
+        assert not checkpointer.finished.is_set()
+        await checkpointer.commit([commit(1).model_copy(update={"finished": True})])
+        assert checkpointer.finished.is_set()
+        duty.cancel()
+
+
 @pytest.mark.asyncio
 async def test_entries_are_bounded_in_items_and_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     """The overflow goes into the next entry, and a request is never split."""

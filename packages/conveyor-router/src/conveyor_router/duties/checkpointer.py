@@ -36,9 +36,14 @@ class _Waiting:
 
 
 class Checkpointer:
-    """Queues position commits. `run` is the leader duty that flushes them."""
+    """Queues position commits. `run` is the leader duty that flushes them.
+
+    Attributes:
+        finished: Set when the end of a partition is committed. The planner clears it.
+    """
 
     def __init__(self) -> None:
+        self.finished = asyncio.Event()
         self._waiting: deque[_Waiting] = deque()
         self._items = 0
         self._arrived = asyncio.Event()
@@ -106,6 +111,8 @@ class Checkpointer:
             for waiting in taken:
                 _fail(waiting, UnknownOutcome("this router lost leadership during the commit"))
             raise
+        if any(commit.finished for commit in commits):
+            self.finished.set()
         _answer(taken, outcome)
 
 

@@ -18,6 +18,7 @@ import logging
 import time
 from collections import defaultdict
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import partial
 
 from opentelemetry import trace
@@ -61,10 +62,11 @@ _Since = tuple[int, int]
 
 
 class Planner:
-    """The planner for one term of leadership."""
+    """The planner for one term of leadership. `finished` is set when a partition finishes."""
 
-    def __init__(self, plane: ControlPlane) -> None:
+    def __init__(self, plane: ControlPlane, finished: asyncio.Event | None = None) -> None:
         self._plane = plane
+        self._finished = finished or asyncio.Event()
         self._replanner = Replanner(apart=plane.options.credentials is not None)
         plane.policy_reporters["rebalance"] = partial(rebalance_reports, self._replanner)
         self._moving = False
@@ -79,6 +81,7 @@ class Planner:
         """Plan while this node is the leader."""
         feed = self._plane.feed
         while not feed.revision.closed:
+            self._finished.clear()
             state = await self._plane.node.state()
             planned, tables = state.revision, state.table_revision
             began_s = time.perf_counter()
@@ -91,7 +94,14 @@ class Planner:
             if await feed.revision.wait_above(planned, idle_s):
                 state = await self._plane.node.state()
                 if state.table_revision == tables:
-                    await asyncio.sleep(min(took_s / POSITIONS_SHARE, POSITIONS_PAUSE_S, idle_s))
+                    await self._pause(took_s, idle_s)
+
+    async def _pause(self, took_s: float, idle_s: float) -> None:
+        """Limit the plans that only follow positions, unless a pipeline may be waiting for one."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(min(took_s / POSITIONS_SHARE, POSITIONS_PAUSE_S, idle_s)):
+                await asyncio.sleep(took_s)  # Even if partitions finish all the time.
+                await self._finished.wait()
 
     async def settle(self) -> bool:
         """Plan and propose until no changes remain. Return False if that takes too many rounds."""
