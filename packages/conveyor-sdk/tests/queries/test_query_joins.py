@@ -44,7 +44,7 @@ QUERIES = [
     "SELECT x, y FROM a LEFT JOIN b ON a.t::DATE = b.t::DATE AND a.k::TEXT = b.k::TEXT",
     f"SELECT a.x, b.x AS y FROM a FULL JOIN a b {ON}",
     f"SELECT a.x, b.x AS y FROM a JOIN a b {SAME} + INTERVAL 6 HOUR",
-    f"SELECT x, y, name FROM a JOIN names USING (k) FULL JOIN b {ON}",
+    f"SELECT x, y, name FROM (FROM a JOIN names USING (k)) a FULL JOIN b {ON}",
     f"SELECT x, y, name FROM a LEFT JOIN b {ON} LEFT JOIN names n ON n.k = b.k",
     f"SELECT {SLOT('b.t')} AS s, median(x) AS m FROM a JOIN b {ON} GROUP BY ALL",
     f"SELECT s, max(y) AS y FROM (SELECT *, {SLOT('t')} AS s FROM a) a JOIN b {ON} GROUP BY s",

@@ -13,6 +13,11 @@ from conveyor_sdk.queries.planning.planner import plan_query
 TOTALS = "(SELECT shop, count(*) AS n FROM input GROUP BY shop)"
 # `§` marks the expected position.
 REJECTED = [
+    (
+        "SELECT a.id FROM input a JOIN shops USING (shop) LEFT JOIN input b "
+        "ON §a.id = b.id AND b.seen BETWEEN a.seen AND a.seen + INTERVAL 1 HOUR",
+        "reference table can change",
+    ),
     ("SELECT 'éé', §random() FROM input", "redelivered"),
     ("SELECT §CURRENT_DATE FROM input", "redelivered"),
     ("FROM input WHERE seen > §now()", "redelivered"),

@@ -145,19 +145,12 @@ def test_an_open_window_holds_the_watermark_back_before_1970(declare):
 
 
 @pytest.mark.long
-def test_an_outer_join_warns_unless_its_reference_table_is_joined_first(declare, monkeypatch):
-    warnings = []
-    monkeypatch.setattr(
-        "conveyor_sdk.queries.running.join_inputs.warn_once", lambda _, text: warnings.append(text)
-    )
+def test_a_refresh_does_not_change_the_matches_of_an_outer_join(declare):
     old, new = ({"pairs": pa.table({"n": [1], "m": [m]})} for m in (2, 3))
     outer = f"LEFT JOIN input b ON m = b.n AND {SOON}"
     query = f"WITH a AS (FROM input JOIN pairs USING (n)) SELECT b.n AS v FROM a {outer}"
     assert values(call(declare(query, tables=old), 0, table((0, 1), (5, 2)))) == [2]
     assert values(call(declare(query, tables=new), 60, table((60, 0)))) == []
-    assert not warnings
-    declare(f"SELECT b.n FROM input a JOIN pairs USING (n) {outer}", tables=old)
-    assert "Join pairs to one stream" in warnings[0]
 
 
 @pytest.mark.long

@@ -27,6 +27,11 @@ _BOUNDED = (
     "SELECT o.id, p.seen FROM orders o JOIN payments p "
     "ON o.id = p.id AND p.seen BETWEEN o.seen AND o.seen + INTERVAL '1 hour'"
 )
+_ENRICHED = (
+    "WITH o AS (SELECT o.id, o.seen, region FROM orders o JOIN shops USING (shop)) "
+    "SELECT o.id, region, p.seen FROM o LEFT JOIN payments p "
+    "ON o.id = p.id AND p.seen BETWEEN o.seen AND o.seen + INTERVAL '1 hour'"
+)
 _CHAINED = (
     f"WITH paid AS ({_BOUNDED}) SELECT p.id FROM paid p JOIN refunds r "
     "ON p.id = r.id AND r.seen BETWEEN p.seen AND p.seen + INTERVAL '1 day'"
@@ -99,6 +104,8 @@ def _within_bound(name: str, block: Block, join: Ast) -> Joined | None:
         kind, bound = "INNER", time_bound(block, on + where)  # No unmatched row passes this WHERE.
     if bound is None:
         return None
+    if kind in ("LEFT", "RIGHT", "FULL"):
+        _reject_references(block, join)
     times = block.graph.use(bound.left), block.graph.use(bound.right)
     left, right = (
         syntax.column(source.alias, time.column)
@@ -121,6 +128,18 @@ def _within_bound(name: str, block: Block, join: Ast) -> Joined | None:
     checks = [_key_check(block, [join], source) for source in block.streams]
     first, second = map(JoinSide, times, reaches, finals, checks)
     return Joined(name=name, sides=(first, second), sql=sql)
+
+
+def _reject_references(block: Block, join: Ast) -> None:
+    """An outer join finds a row's matches on arrival and again on expiry, and both must agree."""
+    streams = _streams(block, join)
+    for part in syntax.walk(join):
+        if part.get("type") == "BASE_TABLE" and part["table_name"] not in streams:
+            reason = (
+                "a reference table can change while a row of this outer join waits for its "
+                "matches; join the table to one stream first, or after both"
+            )
+            raise Rejection(join["condition"] or join, reason, _ENRICHED)
 
 
 def _key_check(block: Block, joins: list[Ast], source: Source) -> str:

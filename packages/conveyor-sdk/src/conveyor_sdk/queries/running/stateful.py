@@ -15,7 +15,6 @@ from conveyor_sdk.queries.references import References
 from conveyor_sdk.queries.running.binding import stopping
 from conveyor_sdk.queries.running.graph import Graph
 from conveyor_sdk.queries.running.inputs import Streams, with_event_time
-from conveyor_sdk.queries.running.join_inputs import warn_of_references
 from conveyor_sdk.queries.running.names import quoted
 from conveyor_sdk.queries.running.operator import QueryOperator
 from conveyor_sdk.state import State
@@ -40,7 +39,6 @@ class StatefulQuery(OperatorTransform):
     ) -> None:
         self._graph, self._streams, self._references = graph, streams, references
         self._reference_types: object = None
-        warn_of_references(graph.plan, references.names)
         zone = graph.sandbox.time_zone
         text = signature(graph.plan, references=references.names, time_zone=zone)
         operator = QueryOperator(name, graph, streams, text)
