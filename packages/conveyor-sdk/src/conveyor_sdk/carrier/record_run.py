@@ -50,7 +50,7 @@ class RecordRun:
             others: Its other fields, serialized.
         """
         if others:
-            record = _prefix(True, len(payload)) + payload + others if payload else others
+            record = b"".join((_prefix(True, len(payload)), payload, others)) if payload else others
             self.parts.append(_prefix(False, len(record)))
             self.parts.append(record)
             size = len(record)

@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from decimal import Decimal
 from typing import Any
 
+import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -32,6 +33,7 @@ _HAS_VALUE = r'"\s*:\s*([^n\s\[{]|\[\s*[^\]\s]|\{\s*")'
 
 loads_exactly = json.JSONDecoder(parse_float=Decimal).decode
 """Parses JSON without rounding. Only NaN and the infinities are floats."""
+_loads_strictly = msgspec.json.Decoder(float_hook=Decimal).decode
 
 
 def is_rounded(number: object) -> bool:
@@ -73,11 +75,18 @@ def inferred(file: LineFile, columns: Sequence[str] | None, declared: Collection
 def _objects(lines: Iterable[bytes]) -> Iterator[dict[str, Any]]:
     for line in lines:
         try:
-            value = loads_exactly(line.decode())
+            value = _loads(line)
         except (ValueError, ArithmeticError, RecursionError):
             continue
         if isinstance(value, dict):
             yield value
+
+
+def _loads(line: bytes) -> Any:
+    try:
+        return _loads_strictly(line)
+    except (msgspec.DecodeError, ValueError):  # The slower parser also accepts NaN.
+        return loads_exactly(line.decode())
 
 
 def _with_values(lines: pa.Array, names: Collection[str]) -> list[dict[str, Any]]:
