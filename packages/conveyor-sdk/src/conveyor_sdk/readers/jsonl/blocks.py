@@ -65,9 +65,9 @@ class LineFile:
     """
 
     def __init__(self, file: BinaryIO, *, growing: bool) -> None:
-        is_gzip = file.read(2) == b"\x1f\x8b"
+        self._is_gzip = file.read(2) == b"\x1f\x8b"
         file.seek(0)
-        self._file = cast(BinaryIO, gzip.GzipFile(fileobj=file)) if is_gzip else file
+        self._file = cast(BinaryIO, gzip.GzipFile(fileobj=file)) if self._is_gzip else file
         self._growing = growing
         head = self._read(0, _HEAD_BYTES)
         if head.startswith(_WIDE_MARKS):
@@ -110,7 +110,7 @@ class LineFile:
 
     def _read_lines(self, place: int, size: int) -> bytes:
         """Read up to `size` bytes. Stop at a line's end if that is cheap, which saves a copy."""
-        if size > _PEEK_BYTES and not isinstance(self._file, gzip.GzipFile):
+        if size > _PEEK_BYTES and not self._is_gzip:
             tail = self._read(place + size - _PEEK_BYTES, _PEEK_BYTES)
             if end := tail.rfind(self.terminator) + 1:
                 size -= _PEEK_BYTES - end
