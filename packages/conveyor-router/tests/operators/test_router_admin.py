@@ -133,9 +133,12 @@ async def test_a_leader_that_has_not_caught_up_does_not_answer(cluster: Any) -> 
     """Until it has applied earlier leaders' entries, acknowledged changes may be missing."""
     cluster.leader.plane.end_leading()
     impatient = RouterAdminClient(cluster.channel, timeout_s=1.0)
-    # On a busy machine, the deadline can expire during the last retry.
-    with pytest.raises((errors.NotReadyError, errors.DeadlineError)):
-        await impatient.list("Pipeline")
+    for _ in range(10):  # On a busy machine, the deadline can expire during the last retry.
+        with pytest.raises((errors.NotReadyError, errors.DeadlineError)) as caught:
+            await impatient.list("Pipeline")
+        if caught.errisinstance(errors.NotReadyError):
+            break
+    assert caught.errisinstance(errors.NotReadyError)
     await cluster.leader.plane.begin_leading()
     assert not (await cluster.admin.list("Pipeline")).resources
 
