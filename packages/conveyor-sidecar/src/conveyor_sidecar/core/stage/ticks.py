@@ -123,7 +123,7 @@ class Ticks:
 
         Args:
             is_busy: Whether records are queued or in a call.
-            is_ending: Whether the input has ended. Only the ticks that are owed are then sent.
+            is_ending: Whether the input is exhausted. The watermark then causes no further tick.
         """
         service = self._owner.service
         if not self._partitions or service is None:
