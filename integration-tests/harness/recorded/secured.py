@@ -129,7 +129,7 @@ async def record(recording: Path) -> None:
         async with logged_in(directory, settings) as operator:
             await operator.run("apply", "-f", "namespace.yaml")
             await operator.join_sidecar()
-            await operator.run("revoke", "operator", "bob", "--reason=left the team")
+            await operator.run("revoke", "operator", "bob", "--force", "--reason=left the team")
             await operator.run("backup", "cluster.backup", "--identity=router-1/identity")
             await operator.run("token", "create", "--reader", "--uses=5")  # only in the Raft log
         (directory / "facts.json").write_text(json.dumps({"recorded_at": int(time.time())}) + "\n")

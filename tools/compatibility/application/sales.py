@@ -125,7 +125,15 @@ transform(name="sqlite-state", database=SqliteDatabase("state.sqlite"))(update).
 transform(name="postgresql-state", database=postgresql)(update).at_end(due)
 
 
-@transform(database=SqliteDatabase("logged.sqlite"))
+class LoggedDatabase(SqliteDatabase):
+    """Keeps its state log during the hold, however long the other stages take."""
+
+    def flush(self) -> None:
+        if not HOLD.exists():
+            super().flush()
+
+
+@transform(database=LoggedDatabase("logged.sqlite"))
 def logged_state(sale: Row, state: State) -> Row:
     """Change state without queries, which would flush the state log."""
     n = sale["n"]
