@@ -13,7 +13,7 @@ import pytest
 from harness.servers.programs import cached, fetch
 
 from conveyor_cli.processes import program
-from conveyor_connectors.sources.singer import SingerSource
+from conveyor_connectors.singer.source import SingerSource
 from conveyor_connectors.testing import Sidecar
 
 pytestmark = [pytest.mark.long, pytest.mark.servers, pytest.mark.timeout(600)]

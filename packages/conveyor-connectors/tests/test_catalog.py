@@ -4,7 +4,7 @@ import pytest
 
 from conveyor_connectors.catalog import GROUP, Catalog, ConnectorUnavailableError
 
-STDOUT = "conveyor_connectors.sinks.stdout:StdoutSink"
+STDOUT = "conveyor_connectors.stdout.sink:StdoutSink"
 
 
 def catalog(*entries):

@@ -5,12 +5,12 @@ from contextlib import redirect_stdout
 
 import pytest
 
-from conveyor_connectors.sinks.stdout import StdoutSink
-from conveyor_connectors.sources.generate import GenerateSource
-from conveyor_connectors.sources.schedule import ScheduleSource
+from conveyor_connectors.dedupe.transform import Dedupe
+from conveyor_connectors.generate.source import GenerateSource
+from conveyor_connectors.map.transform import Map
+from conveyor_connectors.schedule.source import ScheduleSource
+from conveyor_connectors.stdout.sink import StdoutSink
 from conveyor_connectors.testing import SinkConformance, SourceConformance, TransformConformance
-from conveyor_connectors.transforms.dedupe import Dedupe
-from conveyor_connectors.transforms.map import Map
 
 
 class TestGenerate(SourceConformance):

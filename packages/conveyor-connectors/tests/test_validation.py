@@ -6,8 +6,8 @@ import pytest
 from pydantic import AfterValidator, Field
 
 from conveyor_connectors import Connector, ConnectorType, Count, Secret, Settings
-from conveyor_connectors.sinks.http import HttpSink
-from conveyor_connectors.transforms.map import Map
+from conveyor_connectors.http.sink import HttpSink
+from conveyor_connectors.map.transform import Map
 from conveyor_connectors.validation import check_written, parse_config
 from conveyor_registry.model.nested_config import flatten
 from conveyor_registry.model.problem import DocumentRefused

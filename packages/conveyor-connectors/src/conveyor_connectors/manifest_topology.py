@@ -17,7 +17,7 @@ from conveyor_config.manifest import Manifest, load_manifests
 from conveyor_connectors.catalog import Catalog, ConnectorUnavailableError
 from conveyor_connectors.host.stages import problem_text
 from conveyor_connectors.policy import Forbidden, Policy
-from conveyor_connectors.references.fixtures import table_fixtures, with_fixtures
+from conveyor_connectors.query.references.fixtures import table_fixtures, with_fixtures
 from conveyor_connectors.stage import Stage as ConnectorStage
 from conveyor_connectors.validation import check_written, parse_config
 from conveyor_registry import model

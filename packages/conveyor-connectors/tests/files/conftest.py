@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 
 import pytest
 
-from conveyor_connectors.sources.files import FilesSource
+from conveyor_connectors.files.source import FilesSource
 from conveyor_sdk import Busy, Context
 from conveyor_sdk.source_events import Backlog, WatermarkLimit
 

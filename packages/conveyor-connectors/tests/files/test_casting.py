@@ -4,7 +4,7 @@ import pyarrow as pa
 import pytest
 
 from conveyor_connectors.files.casting import cast_column, cast_values
-from conveyor_connectors.mapping.casts import Cast
+from conveyor_connectors.shared.casts import Cast
 
 
 @pytest.mark.parametrize(

@@ -17,8 +17,8 @@ from pydantic import ValidationError
 
 from conveyor_connectors.files import contents, line_numbers
 from conveyor_connectors.files.casting import cast_column, cast_values
-from conveyor_connectors.mapping.casts import Cast
-from conveyor_connectors.sources.files import FilesSource
+from conveyor_connectors.files.source import FilesSource
+from conveyor_connectors.shared.casts import Cast
 from conveyor_connectors.testing import read_source
 
 ROWS = [{"id": "007", "city": "Köln"}, {"id": "008", "city": "Graz"}, {"id": "009", "city": "Bern"}]

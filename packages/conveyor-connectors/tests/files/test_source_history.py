@@ -11,7 +11,7 @@ import pytest
 
 from conveyor_connectors.files import batches, contents, history, reading
 from conveyor_connectors.files.patterns import Pattern, split_path
-from conveyor_connectors.journal.journal import Journal
+from conveyor_connectors.shared.journal.journal import Journal
 from conveyor_sdk import Busy, Context
 from conveyor_sdk.readers.csv import tables as csv_module
 

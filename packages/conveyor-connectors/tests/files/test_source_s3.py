@@ -12,7 +12,7 @@ from harness.servers.minio import CREDENTIALS
 
 from conveyor_connectors import Forbidden, Policy
 from conveyor_connectors.files import contents, s3_location
-from conveyor_connectors.files.s3 import S3Settings
+from conveyor_connectors.shared.locations.s3 import S3Settings
 
 BUCKET = f"files-{uuid.uuid4().hex}"
 KEYS = {

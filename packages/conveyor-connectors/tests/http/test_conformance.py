@@ -11,8 +11,8 @@ from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 
-from conveyor_connectors.sinks.http import HttpSink
-from conveyor_connectors.sources.http import HttpSource
+from conveyor_connectors.http.sink import HttpSink
+from conveyor_connectors.http.source import HttpSource
 from conveyor_connectors.testing import PushConformance, SinkConformance, SourceConformance
 
 TOKEN = "the-right-token"

@@ -8,8 +8,8 @@ from confluent_kafka import ConsumerGroupTopicPartitions, admin
 from harness.servers import kafka_clients as clients
 from harness.servers.kafka_security import PASSWORD
 
-from conveyor_connectors.sinks.kafka import KafkaSink
-from conveyor_connectors.sources.kafka import KafkaSource
+from conveyor_connectors.kafka.sink import KafkaSink
+from conveyor_connectors.kafka.source import KafkaSource
 from conveyor_connectors.testing import SinkConformance, SourceConformance
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]

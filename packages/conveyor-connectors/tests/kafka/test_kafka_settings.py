@@ -6,9 +6,9 @@ import pytest
 from pydantic import ValidationError
 
 from conveyor_connectors import Policy
+from conveyor_connectors.kafka.sink import KafkaSink
+from conveyor_connectors.kafka.source import KafkaSource
 from conveyor_connectors.policy import Forbidden
-from conveyor_connectors.sinks.kafka import KafkaSink
-from conveyor_connectors.sources.kafka import KafkaSource
 
 BASE = {"brokers": "localhost:9092", "topic": "orders"}
 REGISTRY = {"url": "http://localhost:8081"}

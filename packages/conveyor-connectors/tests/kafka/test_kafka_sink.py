@@ -8,8 +8,8 @@ import pyarrow as pa
 import pytest
 from harness.servers import kafka_clients as clients
 
-from conveyor_connectors.sinks.kafka import KafkaSink
-from conveyor_connectors.sources.kafka import KafkaSource
+from conveyor_connectors.kafka.sink import KafkaSink
+from conveyor_connectors.kafka.source import KafkaSource
 from conveyor_connectors.testing import Sidecar, Waiting, write_sink
 from conveyor_sdk import Record
 

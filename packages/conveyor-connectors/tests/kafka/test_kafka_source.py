@@ -8,7 +8,7 @@ from harness.servers import kafka_clients as clients
 from harness.servers.kafka_security import PASSWORD
 
 from conveyor_connectors.kafka import group
-from conveyor_connectors.sources.kafka import KafkaSource
+from conveyor_connectors.kafka.source import KafkaSource
 from conveyor_connectors.testing import Sidecar, Waiting, read_source
 from conveyor_sdk.positions.log_offsets import time_position
 

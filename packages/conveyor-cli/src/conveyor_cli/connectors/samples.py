@@ -12,9 +12,9 @@ import pyarrow as pa
 import yaml
 
 from conveyor_cli.errors import CommandFailed
+from conveyor_connectors.files.source import FilesSource
 from conveyor_connectors.policy import Policy
-from conveyor_connectors.references.files import read_files
-from conveyor_connectors.sources.files import FilesSource
+from conveyor_connectors.query.references.files import read_files
 from conveyor_connectors.validation import parse_config
 from conveyor_registry.model import DocumentRefused
 from conveyor_registry.model.names import NAME_PATTERN

@@ -1,1 +1,1 @@
-"""Reading and writing files, in directories and on S3."""
+"""The `files` source and sink."""

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 from conveyor_connectors.files.locations import Directory, Location
 from conveyor_connectors.files.patterns import split_path
-from conveyor_connectors.files.s3 import S3Settings, is_s3
 from conveyor_connectors.policy import Policy
+from conveyor_connectors.shared.locations.s3 import S3Settings, is_s3
 from conveyor_sdk.errors import DefinitionError
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from conveyor_connectors.mapping.casts import Cast
+from conveyor_connectors.shared.casts import Cast
 from conveyor_sdk.tables.casts import lossless_cast
 from conveyor_sdk.tables.json_texts import flat, is_text
 

@@ -27,7 +27,7 @@ from conveyor_connectors.files.excel_errors import (
     error_cells,
 )
 from conveyor_connectors.files.formats import Piece, csv_options, selected
-from conveyor_connectors.mapping.casts import Cast, text_of
+from conveyor_connectors.shared.casts import Cast, text_of
 from conveyor_sdk.readers.columns import UnreadableError
 from conveyor_sdk.readers.csv.reader import CsvReader
 from conveyor_sdk.readers.row_offsets import TEXT_CHARACTERS_MAX, BadRow, Offsets, without

@@ -13,8 +13,8 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from conveyor_connectors.files.locations import RETRY_S, Listed
-from conveyor_connectors.journal.journal import Journal
-from conveyor_connectors.journal.store import Store
+from conveyor_connectors.shared.journal.journal import Journal
+from conveyor_connectors.shared.journal.store import Store
 from conveyor_sdk import Busy, Context
 
 PAGE_FILES = 1000

@@ -9,7 +9,7 @@ from pydantic import Field, field_validator, model_validator
 
 from conveyor_connectors.connector import Settings
 from conveyor_connectors.fields import Count, Mark
-from conveyor_connectors.mapping.casts import Cast
+from conveyor_connectors.shared.casts import Cast
 
 Format = Literal["csv", "jsonl", "parquet", "excel"]
 Names = Annotated[tuple[str, ...], Field(min_length=1)]

@@ -16,8 +16,8 @@ from obstore import exceptions, open_reader
 from conveyor_connectors.files.contents import Scratch
 from conveyor_connectors.files.locations import RETRY_S, Listed, Opened
 from conveyor_connectors.files.patterns import Pattern, split_path
-from conveyor_connectors.files.s3 import SCHEME, S3Settings, split_url
 from conveyor_connectors.policy import Policy
+from conveyor_connectors.shared.locations.s3 import SCHEME, S3Settings, split_url
 from conveyor_sdk import Busy
 from conveyor_sdk.destinations.error_messages import storage_error_text
 

@@ -26,7 +26,7 @@ def _steps(connectors: Collection[str]) -> Iterator[object]:
     if "files" in connectors:
         yield import_module("pyarrow")
         yield import_module("conveyor_connectors.files.reading")
-        yield import_module("conveyor_connectors.lake.partitions")
+        yield import_module("conveyor_connectors.files.partitions")
         yield import_module("pyarrow").array([0])  # Imports pandas, if that is installed.
     if "sql" in connectors:
         yield import_module("duckdb")

@@ -1,1 +1,1 @@
-"""The client, paging and webhook server of the `http` connectors."""
+"""The `http` source and sink."""

@@ -15,14 +15,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 from yarl import URL
 
-from conveyor_connectors.http import bodies
-from conveyor_connectors.http.client import Client, Response, joined, shown
 from conveyor_connectors.http.paging import cursor_order
+from conveyor_connectors.shared.http import bodies
+from conveyor_connectors.shared.http.client import Client, Response, joined, shown
 from conveyor_sdk import Advance, Busy, CodecError, Reject, Unreadable
 from conveyor_sdk.process.redaction import redacted
 
 if TYPE_CHECKING:
-    from conveyor_connectors.sources.http import HttpSource
+    from conveyor_connectors.http.source import HttpSource
 
 FORMAT = 1
 POSITION_BYTES = 1000

@@ -7,13 +7,13 @@ from collections.abc import Sequence
 from http import HTTPStatus
 from typing import TYPE_CHECKING
 
-from conveyor_connectors.http.bodies import compact
-from conveyor_connectors.http.client import Client
 from conveyor_connectors.policy import Policy
+from conveyor_connectors.shared.http.bodies import compact
+from conveyor_connectors.shared.http.client import Client
 from conveyor_sdk import Busy, CodecError, Partial, Reject, Retry
 
 if TYPE_CHECKING:
-    from conveyor_connectors.sinks.http import HttpSink
+    from conveyor_connectors.http.sink import HttpSink
 
 
 class Sender:

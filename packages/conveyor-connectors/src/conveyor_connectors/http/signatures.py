@@ -11,7 +11,7 @@ from pydantic import model_validator
 
 from conveyor_connectors.connector import Settings
 from conveyor_connectors.fields import DurationMs, Secret
-from conveyor_connectors.http.settings import HeaderName
+from conveyor_connectors.shared.http.settings import HeaderName
 
 
 class Signature(Settings):

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
 
-from conveyor_connectors.http import bodies
+from conveyor_connectors.shared.http import bodies
 from conveyor_sdk import Busy, CodecError, PushError, Record, Reject
 
 if TYPE_CHECKING:
-    from conveyor_connectors.sources.http import HttpSource
+    from conveyor_connectors.http.source import HttpSource
 
 SHUTDOWN_S = 5.0
 BUFFERED_BYTES_MAX = 256 << 20

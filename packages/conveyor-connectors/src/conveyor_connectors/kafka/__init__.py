@@ -1,1 +1,1 @@
-"""What the `kafka` source and sink are built from."""
+"""The `kafka` source and sink."""

@@ -11,8 +11,8 @@ from typing import Any
 import fastavro
 import msgspec
 
-from conveyor_connectors.column_types import format_types
 from conveyor_connectors.kafka.avro_values import AvroValues
+from conveyor_connectors.shared.column_types import format_types
 
 _WRAPPER = "ConveyorMessage"
 _parse = msgspec.json.Decoder(float_hook=Decimal).decode

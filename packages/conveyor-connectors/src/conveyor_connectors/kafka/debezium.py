@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from conveyor_connectors import change_records as changes
-from conveyor_connectors.column_types import HEADER, parse_types
 from conveyor_connectors.kafka.debezium_types import (
     Schema,
     form_of,
@@ -20,9 +19,10 @@ from conveyor_connectors.kafka.debezium_types import (
     schema_of,
     struct_of,
 )
+from conveyor_connectors.shared.column_types import HEADER, parse_types
 
 if TYPE_CHECKING:
-    from conveyor_connectors.sinks.kafka import DebeziumSettings
+    from conveyor_connectors.kafka.sink import DebeziumSettings
 
 _OPERATIONS = {"snapshot": "r", "insert": "c", "update": "u", "delete": "d", "truncate": "t"}
 _JSON_TYPES = {bool: "boolean", int: "integer", float: "float", dict: "json", list: "json"}

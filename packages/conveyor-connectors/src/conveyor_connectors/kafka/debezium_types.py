@@ -12,7 +12,7 @@ from fractions import Fraction
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from conveyor_connectors.sql.schema import Column, column_of
+from conveyor_connectors.shared.sql.schema import Column, column_of
 
 Schema = dict[str, Any]
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from typing import Protocol
 
 from conveyor_connectors.kafka.registry import PREFIX_BYTES, NotRegisteredError, Registry
-from conveyor_connectors.queues.payloads import checked_json
+from conveyor_connectors.shared.queues.payloads import checked_json
 from conveyor_sdk import Busy
 from conveyor_sdk.values import json_text
 from conveyor_sdk.values.json_forms import fault_in

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from conveyor_connectors.kafka.decoding import codec_for
 from conveyor_connectors.kafka.registry import NotRegisteredError, Registry, Schema, prefix_for
-from conveyor_connectors.queues.payloads import checked_json
+from conveyor_connectors.shared.queues.payloads import checked_json
 from conveyor_sdk import Busy
 
 REFRESH_S = 60.0

@@ -16,8 +16,8 @@ from typing import Any
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from google.protobuf.message import DecodeError
 
-from conveyor_connectors.column_types import format_types
 from conveyor_connectors.kafka.protobuf_values import column_types, fill, plain
+from conveyor_connectors.shared.column_types import format_types
 from conveyor_sdk.carrier.columns import varint
 
 COMPILE_S = 60

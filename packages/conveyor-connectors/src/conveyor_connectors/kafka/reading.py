@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
-from conveyor_connectors.column_types import HEADER
-from conveyor_connectors.http.bodies import record_of
 from conveyor_connectors.kafka.decoding import Decoder
 from conveyor_connectors.kafka.group import Group
 from conveyor_connectors.kafka.registry import Registry
+from conveyor_connectors.shared.column_types import HEADER
+from conveyor_connectors.shared.http.bodies import record_of
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import (
     Advance,

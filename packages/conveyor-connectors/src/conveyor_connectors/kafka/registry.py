@@ -10,9 +10,9 @@ from urllib.parse import quote
 import msgspec
 from yarl import URL
 
-from conveyor_connectors.http.client import Client, Response, shown
 from conveyor_connectors.kafka.settings import RegistrySettings
 from conveyor_connectors.policy import Forbidden, Policy
+from conveyor_connectors.shared.http.client import Client, Response, shown
 from conveyor_sdk import Busy
 
 T = TypeVar("T")

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Annotated, Literal, Self
 from pydantic import AfterValidator, model_validator
 
 from conveyor_connectors.fields import Mark, Secret
-from conveyor_connectors.http.settings import ClientSettings, Url
 from conveyor_connectors.policy import Forbidden
-from conveyor_connectors.queues.settings import TlsSettings
+from conveyor_connectors.shared.http.settings import ClientSettings, Url
+from conveyor_connectors.shared.queues.settings import TlsSettings
 from conveyor_connectors.stage import Stage
 from conveyor_sdk.errors import Busy
 

@@ -9,10 +9,10 @@ from typing import Any, NamedTuple
 import msgspec
 import pyarrow as pa
 
-from conveyor_connectors.batch_sinks import json_records
-from conveyor_connectors.column_types import HEADER
 from conveyor_connectors.kafka.debezium import Envelopes
 from conveyor_connectors.kafka.encoding import Encode, Encoder, json_value
+from conveyor_connectors.shared.batch_sinks import json_records
+from conveyor_connectors.shared.column_types import HEADER
 from conveyor_sdk import Busy, Partial, Reject
 from conveyor_sdk.destinations.deduplication.written_runs import Changes, Run
 from conveyor_sdk.destinations.kafka.destination import KafkaDestination, Messages

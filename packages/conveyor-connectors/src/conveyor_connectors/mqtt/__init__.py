@@ -1,1 +1,1 @@
-"""The implementation of the `mqtt` source and sink."""
+"""The `mqtt` source and sink."""

@@ -17,7 +17,7 @@ from paho.mqtt.subscribeoptions import SubscribeOptions
 
 from conveyor_connectors.connector import Finding
 from conveyor_connectors.mqtt.settings import BrokerSettings, unshared
-from conveyor_connectors.queues.connections import CLOSE_TIMEOUT_S, HEARTBEAT_S, Connection
+from conveyor_connectors.shared.queues.connections import CLOSE_TIMEOUT_S, HEARTBEAT_S, Connection
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Busy
 

@@ -14,12 +14,12 @@ from paho.mqtt.properties import Properties
 
 from conveyor_connectors.mqtt.connection import MqttConnection
 from conveyor_connectors.mqtt.settings import METADATA_PREFIX, unshared
-from conveyor_connectors.queues.consuming import Consumer, checked
+from conveyor_connectors.shared.queues.consuming import Consumer, checked
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Record, Unreadable
 
 if TYPE_CHECKING:
-    from conveyor_connectors.sources.mqtt import MqttSource
+    from conveyor_connectors.mqtt.source import MqttSource
 
 _TOPIC, _RETAINED = f"{METADATA_PREFIX}topic", f"{METADATA_PREFIX}retained"
 _log = logging.getLogger(__name__)

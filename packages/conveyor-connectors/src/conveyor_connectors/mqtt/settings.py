@@ -8,7 +8,7 @@ from typing import Annotated, Literal, Self
 from pydantic import AfterValidator, field_validator, model_validator
 
 from conveyor_connectors.fields import Mark, Secret
-from conveyor_connectors.queues.settings import Address, Format, TlsSettings, parse_url
+from conveyor_connectors.shared.queues.settings import Address, Format, TlsSettings, parse_url
 
 METADATA_PREFIX = "conveyor-mqtt-"
 _PORTS = {"mqtt": 1883, "mqtts": 8883}

@@ -10,13 +10,13 @@ from paho.mqtt.properties import Properties
 
 from conveyor_connectors.mqtt.connection import MqttConnection
 from conveyor_connectors.mqtt.settings import METADATA_PREFIX, check_string
-from conveyor_connectors.queues.connections import Publisher
-from conveyor_connectors.queues.payloads import outgoing
+from conveyor_connectors.shared.queues.connections import Publisher
+from conveyor_connectors.shared.queues.payloads import outgoing
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Busy, Record, Reject
 
 if TYPE_CHECKING:
-    from conveyor_connectors.sinks.mqtt import MqttSink
+    from conveyor_connectors.mqtt.sink import MqttSink
 
 _IN_FLIGHT = 100
 """The window if the broker announces none."""

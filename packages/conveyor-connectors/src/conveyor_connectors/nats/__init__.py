@@ -1,1 +1,1 @@
-"""What the `nats` source and sink are built from."""
+"""The `nats` source and sink."""

@@ -13,8 +13,8 @@ from conveyor_connectors.nats.settings import subject_template
 from conveyor_connectors.policy import Policy
 
 if TYPE_CHECKING:
-    from conveyor_connectors.sinks.nats import NatsSink
-    from conveyor_connectors.sources.nats import NatsSource
+    from conveyor_connectors.nats.sink import NatsSink
+    from conveyor_connectors.nats.source import NatsSource
 
 
 async def check_source(config: NatsSource, policy: Policy) -> list[Finding]:

@@ -14,12 +14,12 @@ from conveyor_connectors.nats.messages import Delivery, items_of
 from conveyor_connectors.nats.pulling import PULL_S, SECOND_NS, pull, selection, stream_state
 from conveyor_connectors.nats.session import NotFound, Session
 from conveyor_connectors.policy import Policy
-from conveyor_connectors.queues.consuming import BODY_BYTES_MAX
-from conveyor_connectors.queues.streams import starting_point
+from conveyor_connectors.shared.queues.consuming import BODY_BYTES_MAX
+from conveyor_connectors.shared.queues.streams import starting_point
 from conveyor_sdk import Backlog, Busy, Context, Reject
 
 if TYPE_CHECKING:
-    from conveyor_connectors.sources.nats import NatsSource
+    from conveyor_connectors.nats.source import NatsSource
 
 PENDING_MAX = 10_000
 _log = logging.getLogger(__name__)

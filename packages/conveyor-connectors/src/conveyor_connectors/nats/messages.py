@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from datetime import timedelta
 from typing import NamedTuple
 
-from conveyor_connectors.queues.payloads import incoming
-from conveyor_connectors.queues.streams import EPOCH
+from conveyor_connectors.shared.queues.payloads import incoming
+from conveyor_connectors.shared.queues.streams import EPOCH
 from conveyor_sdk import Record, Reject, Unreadable
 
 SUBJECT_HEADER = "conveyor-nats-subject"

@@ -13,7 +13,7 @@ from conveyor_connectors.nats.session import NotFound, Session
 from conveyor_sdk import Busy
 
 if TYPE_CHECKING:
-    from conveyor_connectors.sources.nats import NatsSource
+    from conveyor_connectors.nats.source import NatsSource
 
 SECOND_NS = 1_000_000_000
 PULL_S = 1

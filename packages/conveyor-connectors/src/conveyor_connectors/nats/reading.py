@@ -11,12 +11,18 @@ from conveyor_connectors.nats.messages import MICROSECOND, Delivery, items_of
 from conveyor_connectors.nats.pulling import SECOND_NS, pull, selection, stream_state
 from conveyor_connectors.nats.session import Session
 from conveyor_connectors.policy import Policy
-from conveyor_connectors.queues.streams import EPOCH, SEEK, landmark, report_loss, starting_point
+from conveyor_connectors.shared.queues.streams import (
+    EPOCH,
+    SEEK,
+    landmark,
+    report_loss,
+    starting_point,
+)
 from conveyor_sdk import Advance, Backlog, Busy, Context, Reject
 from conveyor_sdk.positions.log_offsets import Log
 
 if TYPE_CHECKING:
-    from conveyor_connectors.sources.nats import NatsSource
+    from conveyor_connectors.nats.source import NatsSource
 
 INACTIVE_S = 120
 """The server then deletes the consumer, and the source resumes with a new one."""

@@ -18,7 +18,7 @@ from nats.aio.client import Client
 from conveyor_connectors.nats.messages import Message
 from conveyor_connectors.nats.settings import NatsSettings
 from conveyor_connectors.policy import Forbidden, Policy
-from conveyor_connectors.queues.settings import Address
+from conveyor_connectors.shared.queues.settings import Address
 from conveyor_sdk import Busy
 
 TIMEOUT_S, CLOSE_S = 10, 2

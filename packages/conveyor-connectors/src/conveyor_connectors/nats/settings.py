@@ -8,8 +8,8 @@ from typing import Annotated, Self
 from pydantic import AfterValidator, model_validator
 
 from conveyor_connectors.fields import Mark, Secret
-from conveyor_connectors.queues.settings import Address, Format, TlsSettings, parse_url
-from conveyor_connectors.queues.templates import Template
+from conveyor_connectors.shared.queues.settings import Address, Format, TlsSettings, parse_url
+from conveyor_connectors.shared.queues.templates import Template
 
 REQUIRES = ("nats",)
 _TOKEN = r"[^\s.*>]+"  # noqa: S105 - a part of a subject

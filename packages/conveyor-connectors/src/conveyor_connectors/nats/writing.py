@@ -10,12 +10,12 @@ import msgspec
 from conveyor_connectors.nats.messages import headers_to_send
 from conveyor_connectors.nats.session import NO_RESPONDERS, Response, Session
 from conveyor_connectors.nats.settings import subject_template
-from conveyor_connectors.queues.payloads import outgoing
+from conveyor_connectors.shared.queues.payloads import outgoing
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Busy, Context, Partial, Record, Reject
 
 if TYPE_CHECKING:
-    from conveyor_connectors.sinks.nats import NatsSink
+    from conveyor_connectors.nats.sink import NatsSink
 
 SUBJECT_BYTES_MAX = 3072
 """By default the server disconnects a client whose protocol line exceeds 4 KiB."""

@@ -1,1 +1,1 @@
-"""The implementation of the `rabbitmq` source and sink."""
+"""The `rabbitmq` source and sink."""

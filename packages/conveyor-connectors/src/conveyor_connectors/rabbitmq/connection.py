@@ -12,13 +12,13 @@ import pika
 from pika.adapters.asyncio_connection import AsyncioConnection
 from pika.credentials import ExternalCredentials
 
-from conveyor_connectors.queues.connections import (
+from conveyor_connectors.rabbitmq.settings import BrokerSettings
+from conveyor_connectors.shared.queues.connections import (
     CLOSE_TIMEOUT_S,
     HEARTBEAT_S,
     TIMEOUT_S,
     Connection,
 )
-from conveyor_connectors.rabbitmq.settings import BrokerSettings
 from conveyor_connectors.stage import Stage
 
 # pika logs several stack traces for each failure, which the stage already reports.

@@ -9,14 +9,14 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
-from conveyor_connectors.queues.consuming import Consumer, checked
 from conveyor_connectors.rabbitmq.connection import RabbitConnection
 from conveyor_connectors.rabbitmq.settings import METADATA_PREFIX, PROPERTIES
+from conveyor_connectors.shared.queues.consuming import Consumer, checked
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Record, Reject, Unreadable
 
 if TYPE_CHECKING:
-    from conveyor_connectors.sources.rabbitmq import RabbitmqSource
+    from conveyor_connectors.rabbitmq.source import RabbitmqSource
 
 Delivery = tuple[Any, Any, bytes]
 """The method frame, properties and body of a message."""

@@ -7,7 +7,7 @@ from typing import Annotated, Self
 from pydantic import AfterValidator, field_validator, model_validator
 
 from conveyor_connectors.fields import Mark, Secret
-from conveyor_connectors.queues.settings import Address, Format, TlsSettings, parse_url
+from conveyor_connectors.shared.queues.settings import Address, Format, TlsSettings, parse_url
 
 NAME_BYTES_MAX = 255
 METADATA_PREFIX = "conveyor-rabbitmq-"

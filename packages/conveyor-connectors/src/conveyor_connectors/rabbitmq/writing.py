@@ -12,15 +12,15 @@ import pika
 from pika.exceptions import ShortStringTooLong
 from pika.spec import Basic
 
-from conveyor_connectors.queues.connections import Publisher
-from conveyor_connectors.queues.payloads import outgoing
 from conveyor_connectors.rabbitmq.connection import RabbitConnection
 from conveyor_connectors.rabbitmq.settings import METADATA_PREFIX, NAME_BYTES_MAX
+from conveyor_connectors.shared.queues.connections import Publisher
+from conveyor_connectors.shared.queues.payloads import outgoing
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Busy, Record, Reject
 
 if TYPE_CHECKING:
-    from conveyor_connectors.sinks.rabbitmq import RabbitmqSink
+    from conveyor_connectors.rabbitmq.sink import RabbitmqSink
 
 _TOO_LARGE = re.compile(r"is larger than (?:configured )?max size (\d+)")
 _FRAME_OVERHEAD = 20

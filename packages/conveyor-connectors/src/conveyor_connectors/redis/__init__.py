@@ -1,1 +1,1 @@
-"""What the `redis` source and sink are built from."""
+"""The `redis` source and sink."""

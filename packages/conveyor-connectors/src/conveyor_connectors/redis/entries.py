@@ -6,7 +6,7 @@ from datetime import datetime
 
 import msgspec
 
-from conveyor_connectors.queues.payloads import are_json, checked_json, incoming, outgoing
+from conveyor_connectors.shared.queues.payloads import are_json, checked_json, incoming, outgoing
 from conveyor_sdk import Record, Reject, Unreadable
 
 ID_HEADER = "conveyor-redis-id"

@@ -10,14 +10,6 @@ from itertools import chain
 from typing import TYPE_CHECKING, NamedTuple
 
 from conveyor_connectors.policy import Policy
-from conveyor_connectors.queues.streams import (
-    EPOCH,
-    MILLISECOND,
-    SEEK,
-    landmark,
-    report_loss,
-    starting_point,
-)
 from conveyor_connectors.redis.client import Client
 from conveyor_connectors.redis.cursor import (
     MILLISECONDS_LIMIT,
@@ -30,11 +22,19 @@ from conveyor_connectors.redis.cursor import (
     offset_of,
 )
 from conveyor_connectors.redis.entries import EntryFormat
+from conveyor_connectors.shared.queues.streams import (
+    EPOCH,
+    MILLISECOND,
+    SEEK,
+    landmark,
+    report_loss,
+    starting_point,
+)
 from conveyor_sdk import Advance, Backlog, Busy, Context, Reject
 from conveyor_sdk.positions.log_offsets import Log
 
 if TYPE_CHECKING:
-    from conveyor_connectors.sources.redis import RedisSource
+    from conveyor_connectors.redis.source import RedisSource
 
 COUNT_MAX, BYTES_MAX = 1000, 4 << 20
 """Redis limits a response only by count, so the count follows the size of recent entries."""

@@ -9,7 +9,7 @@ from conveyor_connectors.redis.entries import EntryFormat
 from conveyor_sdk import Partial, Record, Reject
 
 if TYPE_CHECKING:
-    from conveyor_connectors.sinks.redis import RedisSink
+    from conveyor_connectors.redis.sink import RedisSink
 
 
 class StreamWriter:

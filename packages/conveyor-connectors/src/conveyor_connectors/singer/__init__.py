@@ -1,1 +1,1 @@
-"""Runs Singer taps for the `singer` source."""
+"""The `singer` source."""

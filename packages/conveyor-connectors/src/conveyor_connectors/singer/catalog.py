@@ -13,7 +13,7 @@ from conveyor_connectors.singer.process import RETRY_S, tap_lines
 from conveyor_sdk import Busy
 
 if TYPE_CHECKING:
-    from conveyor_connectors.sources.singer import SingerSource
+    from conveyor_connectors.singer.source import SingerSource
 
 CATALOG_BYTES_MAX = 128 << 20
 _decode = msgspec.json.Decoder(float_hook=Decimal).decode

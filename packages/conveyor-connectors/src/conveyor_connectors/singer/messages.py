@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from conveyor_connectors.change_records import TABLE, record_key
-from conveyor_connectors.column_types import HEADER, format_types
+from conveyor_connectors.shared.change_records import TABLE, record_key
+from conveyor_connectors.shared.column_types import HEADER, format_types
 from conveyor_sdk import Record, Reject, Unreadable
 
 STREAMS_MAX = 10_000

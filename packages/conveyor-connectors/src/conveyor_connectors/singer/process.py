@@ -17,7 +17,7 @@ from conveyor_sdk import Busy, Reject
 from conveyor_sdk.process.redaction import redacted
 
 if TYPE_CHECKING:
-    from conveyor_connectors.sources.singer import SingerSource
+    from conveyor_connectors.singer.source import SingerSource
 
 LINE_BYTES_MAX = 32 << 20
 RETRY_S = 30.0

@@ -11,8 +11,8 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any
 
-from conveyor_connectors.journal.journal import Journal
-from conveyor_connectors.journal.store import Store
+from conveyor_connectors.shared.journal.journal import Journal
+from conveyor_connectors.shared.journal.store import Store
 from conveyor_connectors.singer.catalog import discover
 from conveyor_connectors.singer.messages import Messages, State
 from conveyor_connectors.singer.process import tap_lines
@@ -20,7 +20,7 @@ from conveyor_connectors.stage import Stage
 from conveyor_sdk import Advance, Context, Reject, Source, source
 
 if TYPE_CHECKING:
-    from conveyor_connectors.sources.singer import SingerSource
+    from conveyor_connectors.singer.source import SingerSource
 
 FORMAT = 1
 STATES_KEPT = 100

@@ -1,1 +1,0 @@
-"""Change data capture: sources that follow the log of a database."""

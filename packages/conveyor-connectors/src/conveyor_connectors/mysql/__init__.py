@@ -1,0 +1,1 @@
+"""The `mysql` source and sink, and the `mysql-cdc` source."""

@@ -1,0 +1,1 @@
+"""The `postgres` source and sink, and the `postgres-cdc` source."""

@@ -1,0 +1,1 @@
+"""What the change data capture sources share."""

@@ -1,0 +1,1 @@
+"""The directories and S3 prefixes of the `files` and `delta` connectors."""

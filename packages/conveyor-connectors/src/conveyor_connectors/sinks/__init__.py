@@ -1,1 +1,0 @@
-"""The built-in sink connectors, one module each."""

@@ -1,1 +1,0 @@
-"""The built-in source connectors, one module each."""

@@ -1,1 +1,0 @@
-"""What differs between PostgreSQL, MySQL, SQLite and DuckDB. These modules import drivers."""

@@ -1,1 +1,0 @@
-"""The built-in transform connectors, one module each."""
