@@ -6,6 +6,7 @@ import pytest
 import pytest_asyncio
 
 from conveyor_connectors import Policy, Stage
+from conveyor_connectors.testing import Sidecar
 
 
 @pytest.fixture
@@ -16,6 +17,12 @@ def stage(tmp_path):
     )
     (tmp_path / "state").mkdir()
     return Stage("default/test", "stage", "service", policy, str(tmp_path / "state"), "storage")
+
+
+@pytest.fixture
+def sidecar(tmp_path):
+    with Sidecar(tmp_path) as running:
+        yield running
 
 
 @pytest_asyncio.fixture

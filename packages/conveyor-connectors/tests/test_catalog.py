@@ -1,3 +1,5 @@
+import subprocess
+import sys
 from importlib.metadata import EntryPoint
 
 import pytest
@@ -30,3 +32,18 @@ def test_a_broken_connector_disables_only_itself():
 def test_an_unusable_entry_is_explained(entries, message):
     with pytest.raises(ConnectorUnavailableError, match=message):
         catalog(*entries).load("mine", "sink")
+
+
+def test_listing_connectors_imports_no_driver():
+    script = """
+import sys
+from conveyor_connectors.catalog import Catalog
+from conveyor_connectors.config_schema import config_schema
+
+models = [Catalog().load(*one) for one in Catalog().names()]
+assert models and all(map(config_schema, models))
+drivers = {module for model in models for module in model.connector_type.requires}
+drivers.remove("grpc_tools")  # grpc imports the empty top-level package itself.
+print(*sorted((drivers | {"botocore", "obstore", "grpc_tools.protoc"}) & set(sys.modules)), end="")
+"""
+    assert subprocess.check_output([sys.executable, "-c", script], text=True) == ""

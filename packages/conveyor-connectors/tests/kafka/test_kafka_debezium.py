@@ -12,7 +12,8 @@ from hypothesis import strategies as st
 
 from conveyor_connectors.kafka.debezium import Envelopes
 from conveyor_connectors.kafka.debezium_types import form_of
-from conveyor_connectors.kafka.sink import DebeziumSettings, KafkaSink
+from conveyor_connectors.kafka.settings import DebeziumSettings
+from conveyor_connectors.kafka.sink import KafkaSink
 from conveyor_connectors.shared.change_records import BEFORE, OMITTED, VERSION, SourceTable, version
 from conveyor_connectors.testing import Sidecar, Waiting, write_sink
 from conveyor_sdk import Record

@@ -1,4 +1,4 @@
-"""Mistakes in the config of `rabbitmq` and `mqtt` are found before a connection."""
+"""Mistakes in the config of `mqtt` are found before a connection."""
 
 import pytest
 from hypothesis import given
@@ -8,21 +8,14 @@ from paho.mqtt.enums import CallbackAPIVersion
 
 from conveyor_connectors.mqtt.sink import MqttSink
 from conveyor_connectors.mqtt.source import MqttSource
-from conveyor_connectors.rabbitmq.sink import RabbitmqSink
 from conveyor_connectors.validation import check_written
 
-RABBIT = {"url": "amqp://broker", "username": "user", "password": "secret"}
 MQTT = {"url": "mqtt://broker"}
 
 
 @pytest.mark.parametrize(
     ("model", "config", "message"),
     [
-        (RabbitmqSink, RABBIT, "either queue or exchange"),
-        (RabbitmqSink, RABBIT | {"queue": "a", "routingKey": "b"}, "needs exchange"),
-        (RabbitmqSink, RABBIT | {"exchange": "a", "routingKey": "{b"}, "brace"),
-        (RabbitmqSink, RABBIT | {"queue": "é" * 128}, "255 bytes"),
-        (RabbitmqSink, {"url": "amqp://broker", "queue": "a"}, "give username"),
         (MqttSink, MQTT | {"topic": "a/+"}, "without wildcards"),
         (MqttSink, MQTT | {"topic": "a\n"}, "control characters"),
         (MqttSink, {"url": "mqtt://broker/a", "topic": "a"}, "remove the path"),

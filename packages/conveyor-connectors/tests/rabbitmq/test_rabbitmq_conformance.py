@@ -1,11 +1,9 @@
-"""The `rabbitmq` and `mqtt` connectors pass the conformance kit against real brokers."""
+"""The `rabbitmq` connectors pass the conformance kit against a real broker."""
 
 import json
 
 import pytest
 
-from conveyor_connectors.mqtt.sink import MqttSink
-from conveyor_connectors.mqtt.source import MqttSource
 from conveyor_connectors.rabbitmq.sink import RabbitmqSink
 from conveyor_connectors.rabbitmq.source import RabbitmqSource
 from conveyor_connectors.shared.queues import consuming
@@ -14,7 +12,7 @@ from conveyor_connectors.testing import SinkConformance, SourceConformance
 pytestmark = [pytest.mark.long, pytest.mark.servers, pytest.mark.timeout(300)]
 
 
-class BrokerCase:
+class RabbitCase:
     promises = ("addresses", "secrets")
 
     def login(self, place, user):
@@ -26,8 +24,6 @@ class BrokerCase:
     def seed_unreadable(self, place):
         self.server.publish(place.name, [b"{"])
 
-
-class RabbitCase(BrokerCase):
     @pytest.fixture(autouse=True)
     def _server(self, rabbit, monkeypatch):
         self.server = rabbit
@@ -49,28 +45,3 @@ class TestRabbitmqSink(RabbitCase, SinkConformance):
     def read(self, place):
         place.data += [json.loads(body) for *_, body in self.server.take(place.name)]
         return place.data
-
-
-class MqttCase(BrokerCase):
-    @pytest.fixture(autouse=True)
-    def _server(self, broker):
-        self.server = broker
-
-    def read(self, place):
-        return [json.loads(one.payload) for one in self.server.queued(place.name, place.name)]
-
-
-class TestMqttSource(MqttCase, SourceConformance):
-    connector = MqttSource
-
-    def create(self, place):
-        self.server.queued(place.name, place.name)
-        return self.login(place, "reader") | {"topics": place.name, "clientId": place.name}
-
-
-class TestMqttSink(MqttCase, SinkConformance):
-    connector = MqttSink
-
-    def create(self, place):
-        self.server.queued(place.name, place.name)
-        return self.login(place, "writer") | {"topic": place.name}

@@ -1,20 +1,13 @@
-"""The parts of the `nats` and `redis` connectors that need no server."""
+"""The parts of the `redis` connectors that need no server."""
 
 import random
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
-from conveyor_connectors.nats.messages import Delivery, parse_headers
-from conveyor_connectors.nats.sink import NatsSink
-from conveyor_connectors.nats.source import NatsSource
 from conveyor_connectors.redis.cursor import Cursor, Extent, exact_offsets, offset_of
 from conveyor_connectors.redis.entries import EntryFormat
 from conveyor_connectors.redis.source import RedisSource
-from conveyor_connectors.shared.queues.payloads import incoming
 from conveyor_connectors.validation import check_written
-from conveyor_sdk import Record
 
 
 @pytest.mark.parametrize("seed", range(10))
@@ -31,16 +24,6 @@ def test_the_cursor_reports_exactly_the_trims_of_unread_entries(seed):
         cursor.advance(stream, len(page), page[-1] + 1 if page else end)
 
 
-@given(st.binary())
-def test_garbage_does_not_hide_a_later_header(garbage):
-    assert parse_headers(b"NATS/1.0\r\n%s\r\nTrace-Id: a:b\r\n\r\n" % garbage)["Trace-Id"] == "a:b"
-
-
-@pytest.mark.parametrize("reply", [b"$JS.ACK.s.c.1.2.3.4.5", b"$JS.ACK.hub.acc.s.c.1.2.3.4.5.x"])
-def test_both_forms_of_the_reply_subject(reply):
-    assert Delivery.of((b"", reply, b"", b"")) == (2, 3, 4, 5)
-
-
 @pytest.mark.parametrize(
     ("model", "config", "message"),
     [
@@ -48,24 +31,12 @@ def test_both_forms_of_the_reply_subject(reply):
         (RedisSource, {"url": "cache:6379", "stream": "s"}, "expected redis://"),
         (RedisSource, {"url": "redis://cache/x", "stream": "s"}, "number of a database"),
         (RedisSource, {"url": "redis://cache", "stream": "s", "format": "raw"}, "needs field"),
-        (NatsSource, {"url": "nats://a,tls://b", "stream": "s"}, "same scheme"),
-        (NatsSource, {"url": "nats://a", "stream": "orders.eu"}, "without spaces, dots"),
-        (NatsSource, {"url": "nats://a", "stream": "s", "subject": ">.a"}, "expected a subject"),
-        (NatsSink, {"url": "nats://a", "subject": "a.*"}, "without wildcards"),
-        (NatsSink, {"url": "nats://a", "subject": "a.{b"}, "unmatched"),
     ],
 )
 def test_mistakes_are_explained(model, config, message):
     problems = str(check_written(model, config))
     assert message in problems
     assert "hunter2" not in problems
-
-
-def test_a_byte_order_mark_is_removed_only_from_valid_json():
-    valid, broken = (Record(text.encode("utf-8-sig"), "key") for text in ("[1]", "[1"))
-    assert incoming(valid, "json", "a message") == Record(b"[1]", "key")
-    assert incoming(valid, "raw", "a message") is valid
-    assert incoming(broken, "json", "a message").data is broken
 
 
 @pytest.mark.parametrize(("field", "kind"), [(None, "json"), ("a", "json"), ("a", "raw")])

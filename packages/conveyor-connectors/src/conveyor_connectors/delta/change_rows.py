@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 import pyarrow as pa
 
-from conveyor_connectors import change_records
+from conveyor_connectors.shared import change_records
 from conveyor_connectors.shared.change_records import SourceTable
 from conveyor_connectors.shared.column_types import HEADER, parse_types
 from conveyor_connectors.shared.sql.schema import column_of

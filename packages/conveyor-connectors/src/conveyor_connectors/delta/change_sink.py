@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import threading
 from functools import lru_cache
-from typing import TYPE_CHECKING
 
 from conveyor_connectors.delta.change_rows import Change, parse_change
 from conveyor_connectors.delta.change_table import RETRY_S, ChangeTable
+from conveyor_connectors.delta.settings import SinkSettings
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Busy, DefinitionError, Partial, Record, Reject, Sink, sink
-
-if TYPE_CHECKING:
-    from conveyor_connectors.delta.sink import DeltaSink
 
 OPEN_TABLES_MAX = 256
 WAIT_S = 30
@@ -20,7 +17,7 @@ CALL_S = 600
 """A merge or a backfill may rewrite a whole table."""
 
 
-def change_sink(config: DeltaSink, stage: Stage) -> Sink:
+def change_sink(config: SinkSettings, stage: Stage) -> Sink:
     """Return the sink."""
     turn = threading.Lock()
 

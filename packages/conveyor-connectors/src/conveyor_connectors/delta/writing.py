@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 import pyarrow as pa
 
+from conveyor_connectors.delta.settings import SinkSettings
 from conveyor_connectors.policy import Policy
 from conveyor_connectors.shared.batch_sinks import json_records
 from conveyor_connectors.shared.change_records import OPERATION
@@ -18,14 +18,11 @@ from conveyor_sdk.destinations import DeltaDestination, Rows
 from conveyor_sdk.destinations.database import Transaction
 from conveyor_sdk.handlers.tabular.batches import Batch
 
-if TYPE_CHECKING:
-    from conveyor_connectors.delta.sink import DeltaSink
-
 
 class CheckedDelta(DeltaDestination):
     """Checks the host's policy before each transaction."""
 
-    def __init__(self, config: DeltaSink, policy: Policy) -> None:
+    def __init__(self, config: SinkSettings, policy: Policy) -> None:
         super().__init__(
             config.path,
             partition_by=config.partition_by,

@@ -8,9 +8,7 @@ from pydantic import Field
 
 from conveyor_connectors.connector import ConnectorType
 from conveyor_connectors.fields import Mark
-from conveyor_connectors.shared.sql.settings import (
-    SqlSink,
-)
+from conveyor_connectors.shared.sql.sink import SqlSink
 from conveyor_connectors.stage import Stage
 
 if TYPE_CHECKING:

@@ -8,10 +8,8 @@ from pydantic import Field
 
 from conveyor_connectors.connector import ConnectorType
 from conveyor_connectors.fields import Mark
-from conveyor_connectors.shared.sql.settings import (
-    PageRows,
-    SqlSource,
-)
+from conveyor_connectors.shared.sql.settings import PageRows
+from conveyor_connectors.shared.sql.source import SqlSource
 from conveyor_connectors.stage import Stage
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from datetime import date, time, timedelta
 from decimal import Decimal
 from itertools import islice
-from typing import TYPE_CHECKING, Any, BinaryIO
+from typing import Any, BinaryIO
 
 import numpy as np
 import pyarrow as pa
@@ -27,13 +27,11 @@ from conveyor_connectors.files.excel_errors import (
     error_cells,
 )
 from conveyor_connectors.files.formats import Piece, csv_options, selected
+from conveyor_connectors.files.row_settings import RowSettings
 from conveyor_connectors.shared.casts import Cast, text_of
 from conveyor_sdk.readers.columns import UnreadableError
 from conveyor_sdk.readers.csv.reader import CsvReader
 from conveyor_sdk.readers.row_offsets import TEXT_CHARACTERS_MAX, BadRow, Offsets, without
-
-if TYPE_CHECKING:
-    from conveyor_connectors.files.row_settings import RowSettings
 
 EXPANDED_BYTES_MAX = 1024 * 1024 * 1024
 CELLS_MAX = 20_000_000

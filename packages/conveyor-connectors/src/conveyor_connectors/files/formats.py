@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, BinaryIO, NamedTuple, Protocol
+from typing import BinaryIO, NamedTuple, Protocol
 
 import msgspec
 import numpy as np
@@ -19,6 +19,7 @@ from pydantic.alias_generators import to_camel
 from conveyor_connectors.files.casting import arrow_type
 from conveyor_connectors.files.contents import check_expansion
 from conveyor_connectors.files.line_numbers import LineCounter
+from conveyor_connectors.files.row_settings import RowSettings
 from conveyor_sdk.readers import parquet
 from conveyor_sdk.readers.columns import UnreadableError
 from conveyor_sdk.readers.csv.blocks import BlockParser
@@ -30,9 +31,6 @@ from conveyor_sdk.readers.jsonl.inference import inferred
 from conveyor_sdk.readers.jsonl.tables import parsed_tables
 from conveyor_sdk.readers.row_offsets import TEXT_CHARACTERS_MAX, BadRow, Offsets, without
 from conveyor_sdk.tables.json_texts import is_text
-
-if TYPE_CHECKING:
-    from conveyor_connectors.files.row_settings import RowSettings
 
 _NAMES_SHOWN = 50
 

@@ -4,19 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Annotated, Any, Literal
-
-from pydantic import Field
+from typing import Any
 
 from conveyor_connectors.connector import Connector, ConnectorType, Finding
-from conveyor_connectors.fields import ByteCount, DurationMs, Mark
-from conveyor_connectors.shared.locations.settings import Location
+from conveyor_connectors.files.settings import SinkSettings
 from conveyor_connectors.stage import Stage
-from conveyor_registry.model.units import Within
 from conveyor_sdk import Sink
 
 
-class FilesSink(Location, Connector):
+class FilesSink(SinkSettings, Connector):
     """Writes Parquet, CSV or JSON lines files to a directory or to S3.
 
     Records are committed in small pieces below `_conveyor`, and become visible when those are
@@ -29,19 +25,6 @@ class FilesSink(Location, Connector):
     connector_type = ConnectorType("files", "sink", requires=("pyarrow",), extra="files")
     guarantee = "exactly once"
     example = "path: exports/orders\nformat: parquet\npartitionBy: [country]\nmaxAge: 5m"
-
-    format: Literal["parquet", "csv", "jsonl"] = "parquet"
-    """The format of the files. Records must be JSON objects."""
-    compression: Literal["none", "gzip", "zstd"] | None = None
-    """Defaults to Snappy for Parquet, and otherwise to none."""
-    partition_by: tuple[str, ...] = ()
-    """Columns whose values name the directories, as in `country=DE/`. Files keep these columns."""
-    name: Annotated[str, Field(pattern=r"^[A-Za-z0-9][A-Za-z0-9_-]{0,63}$"), Mark.ADVANCED] = "part"
-    """The start of each file's name."""
-    max_size: Annotated[ByteCount, Within("1KiB", "1GiB")] = 64 << 20
-    """Rolls all directories when one has this much data. A file is built in memory."""
-    max_age_ms: Annotated[DurationMs, Within("100ms", "1d")] = 60_000
-    """Rolls all directories when a record has waited this long."""
 
     def build(self, stage: Stage) -> Sink:
         """Return the sink."""

@@ -8,21 +8,19 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import aclosing, closing
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Annotated, Literal
+from typing import TYPE_CHECKING
 
-from pydantic import AfterValidator, Field
-
-from conveyor_connectors.connector import Connector, ConnectorType, Finding, Settings
-from conveyor_connectors.fields import DurationMs, Flag, Mark
+from conveyor_connectors.connector import Connector, ConnectorType, Finding
 from conveyor_connectors.files.access import check_access, location_of
 from conveyor_connectors.files.locations import Location
-from conveyor_connectors.files.row_settings import RowSettings
-from conveyor_connectors.shared.locations.s3 import S3Settings, checked_path, is_s3
+from conveyor_connectors.files.settings import SourceSettings
+from conveyor_connectors.shared.locations.s3 import is_s3
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Context, Source, source
 
 if TYPE_CHECKING:
     from conveyor_connectors.files.contents import Scratch
+
 
 PRUNE_EVERY_S = 3600.0
 CHECKED_FILES = 1000
@@ -30,35 +28,7 @@ INSPECTED_OBJECTS = 16
 """The number of objects whose first event time is requested at once."""
 
 
-class _Selection(Settings):
-    """Which files are read, and when."""
-
-    path: Annotated[str, AfterValidator(checked_path), Mark.PATH, Mark.ORIGIN]
-    """A file, a directory with its subdirectories, or a shell pattern such as `inbox/**/*.csv`,
-    locally or after `s3://BUCKET/`. Unless the pattern spells them out, names are skipped that
-    start with `.`, `_` or `~$`, or end with `.tmp`, `.part`, `.partial`, `.filepart` or
-    `.crdownload`.
-    """
-    exclude: tuple[str, ...] = ()
-    """Names or shell patterns of files to skip, such as `README.md` or `old/*`."""
-    watch: Flag = False
-    """Whether to keep listing `path` for new files. Otherwise the source finishes."""
-    interval_ms: Annotated[DurationMs, Field(gt=0)] | None = None
-    """With `watch`: the pause between listings. Defaults to 1s, and to 10s on S3."""
-    settle_ms: DurationMs = 2000
-    """With `watch`: how long a local file must stay unchanged before it is read. A text file whose
-    last line has no line break waits five times as long.
-    """
-    changed: Literal["stop", "reread", "ignore"] = "stop"
-    """What to do when a file that was read is overwritten: wait for you, read all its rows again,
-    or skip it. Lines that are appended to an uncompressed text file are read once, provided that
-    the file ended with a line feed and is not UTF-16. Otherwise it counts as overwritten.
-    """
-    s3: S3Settings = Field(default_factory=S3Settings)
-    """The server and credentials for an `s3://` path."""
-
-
-class FilesSource(RowSettings, _Selection, Connector):
+class FilesSource(SourceSettings, Connector):
     """Reads CSV, JSON lines, Parquet and Excel files from a directory or from S3.
 
     Files are read in the order of their names, and a file that arrives late is read next. A journal

@@ -6,8 +6,9 @@ import asyncio
 from contextlib import suppress
 from dataclasses import replace
 
-from conveyor_connectors.host.launch import WorkerSpec, exit_text, start_worker
+from conveyor_connectors.host.launch import WorkerSpec, start_worker
 from conveyor_connectors.host.worker_log import copy_log
+from conveyor_connectors.shared.processes import exit_text
 from conveyor_sdk.wire.connectors_pb2 import ConnectorCheckResponse, ConnectorFinding
 
 TIMEOUT_S = 45.0

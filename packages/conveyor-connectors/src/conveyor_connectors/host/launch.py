@@ -10,14 +10,13 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
-import os
-import site
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import IO, Any
 
 from conveyor_connectors.policy import Policy
+from conveyor_connectors.shared.processes import clean_environment
 from conveyor_sdk.process.redaction import url_passwords
 from conveyor_sdk.wire.connectors_pb2 import ConfigureRequest, ConnectorStage
 
@@ -27,9 +26,6 @@ DRAIN_S = 18.0
 """How long a stopping worker waits for calls in flight."""
 STOP_S = 23.0
 """How long a worker may take to exit after SIGTERM, before it is killed."""
-
-_KEPT = ("PATH", "LANG", "TZ", "TZDIR", "TMPDIR", "LD_LIBRARY_PATH", "CONVEYOR_NATIVE")
-_KEPT_PREFIXES = ("LC_", "PYTHON", "SSL_CERT_")
 _LINE_BYTES_MAX = 1 << 20
 
 
@@ -86,19 +82,6 @@ class WorkerSpec:
         )
 
 
-def clean_environment(policy: Policy, environ: Mapping[str, str] = os.environ) -> dict[str, str]:
-    """Return a worker's environment, in which drivers find no credentials or proxies.
-
-    Drivers also look for credentials in the home directory, as in `.pgpass` and `.aws`.
-    """
-    kept = {k: v for k, v in environ.items() if k in _KEPT or k.startswith(_KEPT_PREFIXES)}
-    kept["PYTHONUSERBASE"] = site.getuserbase()  # Its default depends on HOME.
-    kept["PGPASSFILE"] = "/nonexistent/.pgpass"
-    if policy.cloud_identity:
-        return kept | {k: v for k, v in environ.items() if k == "HOME" or k.startswith("AWS_")}
-    return kept | {"HOME": "/nonexistent", "AWS_EC2_METADATA_DISABLED": "true"}
-
-
 async def start_worker(
     spec: WorkerSpec,
     *,
@@ -140,8 +123,3 @@ async def _spawn(
         start_new_session=True,  # Keeps the terminal's signals from the worker.
         limit=_LINE_BYTES_MAX,
     )
-
-
-def exit_text(code: int) -> str:
-    """Describe how a process ended."""
-    return f"was killed by signal {-code}" if code < 0 else f"exited with status {code}"

@@ -16,10 +16,11 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from conveyor_connectors.host.launch import STOP_S, WorkerSpec, exit_text, start_spare, start_worker
+from conveyor_connectors.host.launch import STOP_S, WorkerSpec, start_spare, start_worker
 from conveyor_connectors.host.stages import unavailable
 from conveyor_connectors.host.worker_log import copy_log
 from conveyor_connectors.policy import Policy
+from conveyor_connectors.shared.processes import exit_text
 from conveyor_sdk.wire.info_pb2 import ServiceDescription
 
 RESTART_MIN_S, RESTART_MAX_S = 0.1, 10.0

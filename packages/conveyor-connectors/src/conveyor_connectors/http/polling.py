@@ -10,19 +10,17 @@ import asyncio
 import hashlib
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 from yarl import URL
 
 from conveyor_connectors.http.paging import cursor_order
+from conveyor_connectors.http.settings import SourceSettings
 from conveyor_connectors.shared.http import bodies
 from conveyor_connectors.shared.http.client import Client, Response, joined, shown
 from conveyor_sdk import Advance, Busy, CodecError, Reject, Unreadable
 from conveyor_sdk.process.redaction import redacted
-
-if TYPE_CHECKING:
-    from conveyor_connectors.http.source import HttpSource
 
 FORMAT = 1
 POSITION_BYTES = 1000
@@ -46,7 +44,7 @@ class Position(NamedTuple):
 class Poller:
     """Polls for one open partition."""
 
-    def __init__(self, config: HttpSource, client: Client) -> None:
+    def __init__(self, config: SourceSettings, client: Client) -> None:
         self._config, self._client = config, client
         self._emitted: Counter[tuple[str | None, bytes]] = Counter()
         """By cursor value and digest, the emitted records that the next poll may return again."""

@@ -5,21 +5,18 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Sequence
 from http import HTTPStatus
-from typing import TYPE_CHECKING
 
+from conveyor_connectors.http.settings import SinkSettings
 from conveyor_connectors.policy import Policy
 from conveyor_connectors.shared.http.bodies import compact
 from conveyor_connectors.shared.http.client import Client
 from conveyor_sdk import Busy, CodecError, Partial, Reject, Retry
 
-if TYPE_CHECKING:
-    from conveyor_connectors.http.sink import HttpSink
-
 
 class Sender:
     """Sends the requests of one stage."""
 
-    def __init__(self, config: HttpSink, policy: Policy) -> None:
+    def __init__(self, config: SinkSettings, policy: Policy) -> None:
         self._config = config
         self._client = Client(config.url, config, policy)
         is_lines = config.format == "jsonl"

@@ -7,15 +7,13 @@ import logging
 import os
 import time
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from aiohttp import web
 
+from conveyor_connectors.http.settings import SourceSettings
 from conveyor_connectors.shared.http import bodies
 from conveyor_sdk import Busy, CodecError, PushError, Record, Reject
-
-if TYPE_CHECKING:
-    from conveyor_connectors.http.source import HttpSource
 
 SHUTDOWN_S = 5.0
 BUFFERED_BYTES_MAX = 256 << 20
@@ -33,7 +31,7 @@ class WebhookServer:
         emit: Pushes a record, and returns when it is written, filtered or a stored dead letter.
     """
 
-    def __init__(self, config: HttpSource, emit: Callable[[object], Awaitable[object]]) -> None:
+    def __init__(self, config: SourceSettings, emit: Callable[[object], Awaitable[object]]) -> None:
         self._config, self._emit = config, emit
         self._slots = asyncio.Semaphore(max(1, BUFFERED_BYTES_MAX // config.max_body))
 

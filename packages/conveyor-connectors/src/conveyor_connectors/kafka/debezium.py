@@ -6,11 +6,9 @@ import re
 import time
 from collections.abc import Collection, Mapping
 from functools import lru_cache
-from typing import TYPE_CHECKING
 
 import msgspec
 
-from conveyor_connectors import change_records as changes
 from conveyor_connectors.kafka.debezium_types import (
     Schema,
     form_of,
@@ -19,10 +17,9 @@ from conveyor_connectors.kafka.debezium_types import (
     schema_of,
     struct_of,
 )
+from conveyor_connectors.kafka.settings import DebeziumSettings
+from conveyor_connectors.shared import change_records as changes
 from conveyor_connectors.shared.column_types import HEADER, parse_types
-
-if TYPE_CHECKING:
-    from conveyor_connectors.kafka.sink import DebeziumSettings
 
 _OPERATIONS = {"snapshot": "r", "insert": "c", "update": "u", "delete": "d", "truncate": "t"}
 _JSON_TYPES = {bool: "boolean", int: "integer", float: "float", dict: "json", list: "json"}

@@ -3,49 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Annotated, Literal, Self
+from typing import TYPE_CHECKING
 
-from pydantic import Field, model_validator
-
-from conveyor_connectors.connector import Connector, ConnectorType, Finding, Settings
-from conveyor_connectors.fields import Count, Flag, Mark
-from conveyor_connectors.kafka.settings import (
-    NEED_REGISTRY,
-    REQUIRES,
-    ClusterSettings,
-    Format,
-    RegistrySettings,
-    Topic,
-    options_among,
-)
+from conveyor_connectors.connector import Connector, ConnectorType, Finding
+from conveyor_connectors.kafka.settings import REQUIRES, SinkSettings
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Sink
 
 if TYPE_CHECKING:
     from conveyor_connectors.kafka.encoding import Encoder
 
+
 CALL_S = 120
 """Longer than Kafka's own timeouts, so that an outage makes records wait instead of fail."""
-_OPTIONS = options_among(
-    *("compression.type", "compression.level", "linger.ms", "batch.size", "batch.num.messages"),
-    *("queue.buffering.max.messages", "queue.buffering.max.kbytes", "request.timeout.ms"),
-)
 
 
-class DebeziumSettings(Settings):
-    """The equivalents of Debezium's options, with the same defaults."""
-
-    schemas: Flag = True
-    """Whether keys and values have the form `{"schema": ..., "payload": ...}`."""
-    decimals: Literal["precise", "string", "double"] = "precise"
-    """The form of decimals. `precise` is the unscaled integer in base64, and `double` may round."""
-    tombstones: Flag = True
-    """Whether a tombstone follows each delete."""
-    topic_per_table: Flag = True
-    """Whether to write to `TOPIC.SCHEMA.TABLE` instead of `topic` itself."""
-
-
-class KafkaSink(ClusterSettings, Connector):
+class KafkaSink(SinkSettings, Connector):
     """Writes records to a Kafka topic in transactions, as JSON, Avro, Protobuf or raw bytes.
 
     Each record, or each row of a table, becomes a message with its key, headers and event time.
@@ -65,68 +38,6 @@ class KafkaSink(ClusterSettings, Connector):
     connector_type = ConnectorType("kafka", "sink", requires=REQUIRES, extra="kafka")
     guarantee = "exactly once"
     example = "brokers: kafka:9092\ntopic: orders\nkey: customer"
-
-    topic: Topic
-    """The topic to write to. With `envelope: debezium`, the prefix of the tables' topics."""
-    envelope: Literal["none", "debezium"] = "none"
-    """`debezium` writes change records with the topics, keys and JSON values that Debezium uses."""
-    debezium: DebeziumSettings = DebeziumSettings()
-    """The options of `envelope: debezium`."""
-    format: Format = "json"
-    """The format of the values. With `registry`, `json` messages start with the ID of a JSON
-    Schema, but are not validated against it. `raw` writes any payload unchanged.
-    """
-    key: Annotated[str, Field(min_length=1)] | None = None
-    """The field that holds the message's key. Defaults to the record's own key, which a tombstone
-    always uses.
-    """
-    registry: RegistrySettings | None = None
-    """The schema registry, for `avro` and `protobuf`."""
-    subject: Annotated[str, Field(min_length=1)] | None = None
-    """The subject of the schema. Defaults to `TOPIC-value`."""
-    version: Annotated[Count, Field(ge=1)] | None = None
-    """The version of the subject to write with. Defaults to the latest."""
-    schema_text: str | None = Field(default=None, alias="schema")
-    """The text of the schema to write with. The subject must have it, unless `register` is set."""
-    registers: Flag = Field(default=False, alias="register")
-    """Whether to register `schema` if the subject does not have it."""
-    message: str | None = None
-    """The Protobuf message type to write. Defaults to the first in the schema."""
-    timestamps: Annotated[Literal["auto", "event-time", "write-time"], Mark.ADVANCED] = "auto"
-    """The timestamp of a message. `auto` uses the event time, unless that is older than half of the
-    topic's retention. Otherwise the event time goes into the header `conveyor-event-time`.
-    """
-    dedup_topic: Annotated[Topic, Mark.ADVANCED] = "conveyor-written"
-    """The compacted topic for deduplication records. The sink creates it if needed."""
-    options: Annotated[dict[str, str], _OPTIONS, Mark.ADVANCED] = Field(default_factory=dict)
-    """librdkafka options for compression, batching and timeouts, such as `compression.type`."""
-
-    @model_validator(mode="after")
-    def _check_schema(self) -> Self:
-        chooses_schema = (self.subject, self.version, self.schema_text) != (None, None, None)
-        if self.registry is None and (self.format in NEED_REGISTRY or chooses_schema):
-            raise ValueError("a schema needs a schema registry; add registry: {url: ...}")
-        if self.registry is not None and self.format == "raw":
-            raise ValueError("format: raw uses no registry")
-        if self.registers and self.schema_text is None:
-            raise ValueError("register needs schema")
-        if self.version is not None and self.schema_text is not None:
-            raise ValueError("give either version or schema")
-        if self.message is not None and self.format != "protobuf":
-            raise ValueError("message needs format: protobuf")
-        if self.dedup_topic == self.topic:
-            raise ValueError("dedupTopic must differ from topic")
-        return self
-
-    @model_validator(mode="after")
-    def _check_envelope(self) -> Self:
-        if self.envelope == "none" and "debezium" in self.model_fields_set:
-            raise ValueError("debezium needs envelope: debezium")
-        if self.envelope == "debezium" and (self.format != "json" or self.registry or self.key):
-            raise ValueError(
-                "envelope: debezium writes its own JSON and keys; remove format, registry and key"
-            )
-        return self
 
     def build(self, stage: Stage) -> Sink:
         """Return the sink."""

@@ -3,35 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Annotated, Literal, Self
-
-from pydantic import Field, model_validator
+from typing import TYPE_CHECKING
 
 from conveyor_connectors.connector import Connector, ConnectorType, Finding
-from conveyor_connectors.fields import Flag, Mark
-from conveyor_connectors.kafka.settings import (
-    NEED_REGISTRY,
-    REQUIRES,
-    ClusterSettings,
-    Format,
-    RegistrySettings,
-    Topic,
-    options_among,
-)
-from conveyor_connectors.shared.queues.settings import Start, parsed_start
+from conveyor_connectors.kafka.settings import REQUIRES, SourceSettings
+from conveyor_connectors.shared.queues.settings import parsed_start
 from conveyor_connectors.stage import Stage
 
 if TYPE_CHECKING:
     from conveyor_sdk import Source
 
-_OPTIONS = options_among(
-    *("client.rack", "check.crcs", "isolation.level", "receive.message.max.bytes"),
-    *("fetch.min.bytes", "fetch.max.bytes", "fetch.wait.max.ms", "max.partition.fetch.bytes"),
-    *("queued.min.messages", "queued.max.messages.kbytes"),
-)
 
-
-class KafkaSource(ClusterSettings, Connector):
+class KafkaSource(SourceSettings, Connector):
     """Reads a Kafka topic as JSON, Avro, Protobuf or raw bytes.
 
     Each committed message becomes a record with its key, headers and timestamp. Offsets are stable,
@@ -53,51 +36,6 @@ class KafkaSource(ClusterSettings, Connector):
     example = (
         'brokers: kafka:9092\ntopic: orders\nformat: avro\nregistry: {url: "http://registry:8081"}'
     )
-
-    topic: Annotated[Topic, Mark.ORIGIN]
-    """The topic to read."""
-    format: Format = "json"
-    """The format of the values. `json` also accepts the schema ID that precedes JSON Schema
-    messages. `raw` passes the bytes on unchanged.
-    """
-    key_format: Format = "raw"
-    """The format of the keys. A decoded key is its JSON, without quotes if it is a string."""
-    registry: RegistrySettings | None = None
-    """The schema registry, for `avro` and `protobuf`."""
-    event_time: str | None = None
-    """The field that holds a record's event time, which the watermark follows: ISO 8601 with an
-    offset, or Unix seconds. Defaults to the message's timestamp.
-    """
-    start: Start = "earliest"
-    """Where to begin at the first run: `earliest`, `latest`, or a time like `2026-01-31T12:00:00Z`.
-    `latest` records the ends of the partitions in `group`, and reads partitions that are added
-    later from their beginning. `conveyor seek --to start` always selects the oldest message.
-    """
-    watch: Flag = True
-    """Whether to wait for new messages. If false, each partition finishes at its current end."""
-    tombstones: Literal["keep", "skip"] = "keep"
-    """What to do with a message whose value is null. `keep` emits an empty record with the header
-    `conveyor-tombstone: true`, which the `kafka` sink writes as a tombstone.
-    """
-    group: Annotated[Annotated[str, Field(min_length=1)] | None, Mark.ADVANCED] = None
-    """The consumer group that shows the lag. Defaults to `conveyor.NAMESPACE.PIPELINE.STAGE`. No
-    other consumer may use it.
-    """
-    options: Annotated[dict[str, str], _OPTIONS, Mark.ADVANCED] = Field(default_factory=dict)
-    """librdkafka options for fetching, buffering and timeouts, such as `fetch.max.bytes`."""
-
-    @model_validator(mode="after")
-    def _check_registry(self) -> Self:
-        for kind in (self.format, self.key_format):
-            if kind in NEED_REGISTRY and self.registry is None:
-                raise ValueError(f"{kind} needs a schema registry; add registry: {{url: ...}}")
-        return self
-
-    @model_validator(mode="after")
-    def _check_event_time(self) -> Self:
-        if self.event_time and self.format == "raw":
-            raise ValueError("a raw message has no fields; remove eventTime, or set format")
-        return self
 
     def build(self, stage: Stage) -> Source:
         """Return the source."""

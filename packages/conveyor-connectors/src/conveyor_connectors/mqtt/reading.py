@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 from hashlib import blake2b
-from typing import TYPE_CHECKING
 
 from paho.mqtt.client import MQTTMessage
 from paho.mqtt.matcher import MQTTMatcher
@@ -13,13 +12,10 @@ from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
 from conveyor_connectors.mqtt.connection import MqttConnection
-from conveyor_connectors.mqtt.settings import METADATA_PREFIX, unshared
+from conveyor_connectors.mqtt.settings import METADATA_PREFIX, SourceSettings, unshared
 from conveyor_connectors.shared.queues.consuming import Consumer, checked
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Record, Unreadable
-
-if TYPE_CHECKING:
-    from conveyor_connectors.mqtt.source import MqttSource
 
 _TOPIC, _RETAINED = f"{METADATA_PREFIX}topic", f"{METADATA_PREFIX}retained"
 _log = logging.getLogger(__name__)
@@ -35,7 +31,7 @@ class Subscriber(MqttConnection, Consumer[MQTTMessage]):
 
     _is_persistent = True
 
-    def __init__(self, settings: MqttSource, stage: Stage) -> None:
+    def __init__(self, settings: SourceSettings, stage: Stage) -> None:
         super().__init__(settings, stage, settings.client_id or default_client_id(stage))
         self._settings = settings
         self._warnings: set[str] = set()

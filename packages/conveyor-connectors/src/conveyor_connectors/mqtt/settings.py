@@ -1,14 +1,15 @@
-"""The settings that the `mqtt` source and sink share."""
+"""The settings of the `mqtt` source and sink."""
 
 from __future__ import annotations
 
 import re
 from typing import Annotated, Literal, Self
 
-from pydantic import AfterValidator, field_validator, model_validator
+from pydantic import AfterValidator, BeforeValidator, Field, field_validator, model_validator
 
-from conveyor_connectors.fields import Mark, Secret
+from conveyor_connectors.fields import ByteCount, Count, DurationMs, Flag, Mark, Secret, listed
 from conveyor_connectors.shared.queues.settings import Address, Format, TlsSettings, parse_url
+from conveyor_connectors.shared.queues.templates import Template
 
 METADATA_PREFIX = "conveyor-mqtt-"
 _PORTS = {"mqtt": 1883, "mqtts": 8883}
@@ -76,3 +77,56 @@ class BrokerSettings(TlsSettings):
     def address(self) -> Address:
         """The parts of `url`."""
         return parse_url(self.url, _PORTS)
+
+
+_DAY_MS = 86_400_000
+
+
+class SourceSettings(BrokerSettings):
+    """The settings of the `mqtt` source."""
+
+    topics: Annotated[tuple[TopicFilter, ...], BeforeValidator(listed), Field(min_length=1)]
+    """The topic filters. `+` matches one level, and `#` all remaining levels."""
+    retained: Flag = True
+    """Whether a new subscription starts with the retained message of each topic."""
+    client_id: String = ""
+    """Identifies the session. No other client may use it. The default is derived from the pipeline
+    and the stage, and survives a rename of the stage.
+    """
+    session_expiry_ms: Annotated[DurationMs, Field(ge=1000, le=365 * _DAY_MS), Mark.ADVANCED] = (
+        7 * _DAY_MS
+    )
+    """How long the broker queues messages after the source has disconnected. Needs MQTT 5."""
+    prefetch: Annotated[Count, Field(ge=1, le=65535), Mark.ADVANCED] = 2000
+    """The maximum number of unacknowledged messages. They are held in memory."""
+    oversize: Annotated[Literal["stop", "truncate"], Mark.ADVANCED] = "stop"
+    """What to do with a message above 3.7 MiB. `stop` leaves it in the broker and reads no further.
+    `truncate` acknowledges it, and keeps only its first 64 KiB as a dead letter.
+    """
+
+
+class SinkSettings(BrokerSettings):
+    """The settings of the `mqtt` sink."""
+
+    topic: String
+    """The topic. `{FIELD}` stands for a top-level field of the record."""
+    retain: Flag = False
+    """Whether the broker keeps the last message of each topic for future subscribers."""
+    client_id: Annotated[String, Mark.ADVANCED] = ""
+    """The client ID. The default is random. A stage with a fixed ID must run on one host only."""
+    max_payload_size: Annotated[ByteCount | None, Mark.ADVANCED] = None
+    """Larger records become dead letters. Set it if the broker has a limit that it does not
+    announce, such as Mosquitto's `message_size_limit`.
+    """
+
+    @field_validator("topic")
+    @classmethod
+    def _check_topic(cls, topic: str) -> str:
+        if not topic or {"+", "#"} & set(Template(topic, "").filled_with("")):
+            raise ValueError("expected a topic without wildcards, such as alerts/{device}")
+        return topic
+
+    def template(self) -> Template:
+        """Return the template of the topic. A field may have slashes if it is the whole topic."""
+        is_one_field = self.topic.rfind("{") == 0 and self.topic.endswith("}")
+        return Template(self.topic, "+#$" if is_one_field else "+#$/")

@@ -4,22 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Annotated, Literal
-
-from pydantic import BeforeValidator, Field
+from typing import TYPE_CHECKING
 
 from conveyor_connectors.connector import Connector, ConnectorType, Finding
-from conveyor_connectors.fields import Count, DurationMs, Flag, Mark, listed
-from conveyor_connectors.mqtt.settings import BrokerSettings, String, TopicFilter
+from conveyor_connectors.mqtt.settings import SourceSettings
 from conveyor_connectors.stage import Stage
 
 if TYPE_CHECKING:
     from conveyor_sdk import Source
 
-_DAY_MS = 86_400_000
 
-
-class MqttSource(BrokerSettings, Connector):
+class MqttSource(SourceSettings, Connector):
     """Subscribes to MQTT topics, with QoS 1 and a persistent session.
 
     Each message becomes a record whose key is the topic, and whose headers are the user properties.
@@ -31,25 +26,6 @@ class MqttSource(BrokerSettings, Connector):
     connector_type = ConnectorType("mqtt", "source", requires=("paho",), extra="mqtt")
     guarantee = "at least once, within the broker's queue limit"
     example = "url: mqtt://mosquitto:1883\ntopics: [sensors/+/temperature]"
-
-    topics: Annotated[tuple[TopicFilter, ...], BeforeValidator(listed), Field(min_length=1)]
-    """The topic filters. `+` matches one level, and `#` all remaining levels."""
-    retained: Flag = True
-    """Whether a new subscription starts with the retained message of each topic."""
-    client_id: String = ""
-    """Identifies the session. No other client may use it. The default is derived from the pipeline
-    and the stage, and survives a rename of the stage.
-    """
-    session_expiry_ms: Annotated[DurationMs, Field(ge=1000, le=365 * _DAY_MS), Mark.ADVANCED] = (
-        7 * _DAY_MS
-    )
-    """How long the broker queues messages after the source has disconnected. Needs MQTT 5."""
-    prefetch: Annotated[Count, Field(ge=1, le=65535), Mark.ADVANCED] = 2000
-    """The maximum number of unacknowledged messages. They are held in memory."""
-    oversize: Annotated[Literal["stop", "truncate"], Mark.ADVANCED] = "stop"
-    """What to do with a message above 3.7 MiB. `stop` leaves it in the broker and reads no further.
-    `truncate` acknowledges it, and keeps only its first 64 KiB as a dead letter.
-    """
 
     def build(self, stage: Stage) -> Source:
         """Return the source."""

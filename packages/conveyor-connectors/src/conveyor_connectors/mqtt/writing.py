@@ -3,20 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
 from conveyor_connectors.mqtt.connection import MqttConnection
-from conveyor_connectors.mqtt.settings import METADATA_PREFIX, check_string
+from conveyor_connectors.mqtt.settings import METADATA_PREFIX, SinkSettings, check_string
 from conveyor_connectors.shared.queues.connections import Publisher
 from conveyor_connectors.shared.queues.payloads import outgoing
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Busy, Record, Reject
-
-if TYPE_CHECKING:
-    from conveyor_connectors.mqtt.sink import MqttSink
 
 _IN_FLIGHT = 100
 """The window if the broker announces none."""
@@ -27,7 +24,7 @@ _BAD_MESSAGE = ("Topic name invalid", "Payload format invalid")
 class TopicPublisher(MqttConnection, Publisher):
     """The connection of an `mqtt` sink."""
 
-    def __init__(self, settings: MqttSink, stage: Stage) -> None:
+    def __init__(self, settings: SinkSettings, stage: Stage) -> None:
         super().__init__(settings, stage, settings.client_id)
         self._settings, self._topic = settings, settings.template()
         self._in_flight: dict[int, tuple[int, str]] = {}

@@ -6,11 +6,8 @@ from typing import TYPE_CHECKING, Annotated
 
 from conveyor_connectors.connector import ConnectorType
 from conveyor_connectors.fields import Mark, Secret
-from conveyor_connectors.shared.sql.settings import (
-    MysqlUrl,
-    SqlSink,
-    mysql_address,
-)
+from conveyor_connectors.mysql.settings import MysqlUrl, mysql_address
+from conveyor_connectors.shared.sql.sink import SqlSink
 from conveyor_connectors.stage import Stage
 
 if TYPE_CHECKING:

@@ -3,21 +3,16 @@
 from __future__ import annotations
 
 from contextlib import aclosing
-from typing import TYPE_CHECKING
 
 from conveyor_connectors.connector import Finding
 from conveyor_connectors.nats.durable import existing_consumer
 from conveyor_connectors.nats.pulling import stream_state
 from conveyor_connectors.nats.session import Session
-from conveyor_connectors.nats.settings import subject_template
+from conveyor_connectors.nats.settings import SinkSettings, SourceSettings, subject_template
 from conveyor_connectors.policy import Policy
 
-if TYPE_CHECKING:
-    from conveyor_connectors.nats.sink import NatsSink
-    from conveyor_connectors.nats.source import NatsSource
 
-
-async def check_source(config: NatsSource, policy: Policy) -> list[Finding]:
+async def check_source(config: SourceSettings, policy: Policy) -> list[Finding]:
     """Describe the stream and the durable consumer."""
     async with aclosing(await Session.open(config, policy)) as session:
         state = await stream_state(session, config)
@@ -30,7 +25,7 @@ async def check_source(config: NatsSource, policy: Policy) -> list[Finding]:
     return [stream, Finding(subject, "ok", f"pending messages: {info['num_pending']}")]
 
 
-async def check_sink(config: NatsSink, policy: Policy) -> list[Finding]:
+async def check_sink(config: SinkSettings, policy: Policy) -> list[Finding]:
     """Find the streams that store the subject."""
     tokens = subject_template(config.subject).filled_with("*").split(".")
     pattern = ".".join("*" if "*" in token else token for token in tokens)

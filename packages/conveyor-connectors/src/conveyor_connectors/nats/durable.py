@@ -8,24 +8,22 @@ import secrets
 from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import aclosing, suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from conveyor_connectors.nats.messages import Delivery, items_of
 from conveyor_connectors.nats.pulling import PULL_S, SECOND_NS, pull, selection, stream_state
 from conveyor_connectors.nats.session import NotFound, Session
+from conveyor_connectors.nats.settings import SourceSettings
 from conveyor_connectors.policy import Policy
 from conveyor_connectors.shared.queues.consuming import BODY_BYTES_MAX
 from conveyor_connectors.shared.queues.streams import starting_point
 from conveyor_sdk import Backlog, Busy, Context, Reject
 
-if TYPE_CHECKING:
-    from conveyor_connectors.nats.source import NatsSource
-
 PENDING_MAX = 10_000
 _log = logging.getLogger(__name__)
 
 
-async def existing_consumer(session: Session, config: NatsSource) -> Any:
+async def existing_consumer(session: Session, config: SourceSettings) -> Any:
     """Return the description of the durable consumer, or None if it does not exist.
 
     Raises:
@@ -99,7 +97,7 @@ class DurableReader:
     drains.
     """
 
-    def __init__(self, config: NatsSource, policy: Policy) -> None:
+    def __init__(self, config: SourceSettings, policy: Policy) -> None:
         self._config, self._policy = config, policy
         self._lease: _Lease | None = None
 

@@ -6,14 +6,12 @@ import json
 from collections.abc import AsyncGenerator
 from datetime import UTC, datetime
 from itertools import chain
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from conveyor_connectors.nats.messages import Message
 from conveyor_connectors.nats.session import NotFound, Session
+from conveyor_connectors.nats.settings import SourceSettings
 from conveyor_sdk import Busy
-
-if TYPE_CHECKING:
-    from conveyor_connectors.nats.source import NatsSource
 
 SECOND_NS = 1_000_000_000
 PULL_S = 1
@@ -22,7 +20,7 @@ _COMPLETE = ("404", "408", "409 Batch Completed")
 _FULL = "409 Message Size Exceeds MaxBytes"
 
 
-async def stream_state(session: Session, config: NatsSource) -> Any:
+async def stream_state(session: Session, config: SourceSettings) -> Any:
     """Return the counters of the source's stream.
 
     Raises:

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager, suppress
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from conveyor_connectors.nats.messages import MICROSECOND, Delivery, items_of
 from conveyor_connectors.nats.pulling import SECOND_NS, pull, selection, stream_state
 from conveyor_connectors.nats.session import Session
+from conveyor_connectors.nats.settings import SourceSettings
 from conveyor_connectors.policy import Policy
 from conveyor_connectors.shared.queues.streams import (
     EPOCH,
@@ -20,9 +21,6 @@ from conveyor_connectors.shared.queues.streams import (
 )
 from conveyor_sdk import Advance, Backlog, Busy, Context, Reject
 from conveyor_sdk.positions.log_offsets import Log
-
-if TYPE_CHECKING:
-    from conveyor_connectors.nats.source import NatsSource
 
 INACTIVE_S = 120
 """The server then deletes the consumer, and the source resumes with a new one."""
@@ -45,7 +43,7 @@ def _end_of(state: Any) -> int:
 class StreamReader:
     """The reader of one source stage."""
 
-    def __init__(self, config: NatsSource, policy: Policy) -> None:
+    def __init__(self, config: SourceSettings, policy: Policy) -> None:
         self._config, self._policy, self._stream = config, policy, config.stream
 
     async def read(self, resume: int | None, ctx: Context) -> AsyncIterator[object]:

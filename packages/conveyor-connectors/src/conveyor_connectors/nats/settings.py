@@ -1,14 +1,20 @@
-"""The settings that the `nats` source and sink share."""
+"""The settings of the `nats` source and sink."""
 
 from __future__ import annotations
 
 import re
-from typing import Annotated, Self
+from typing import Annotated, Literal, Self
 
 from pydantic import AfterValidator, model_validator
 
-from conveyor_connectors.fields import Mark, Secret
-from conveyor_connectors.shared.queues.settings import Address, Format, TlsSettings, parse_url
+from conveyor_connectors.fields import Flag, Mark, Secret
+from conveyor_connectors.shared.queues.settings import (
+    Address,
+    Format,
+    Start,
+    TlsSettings,
+    parse_url,
+)
 from conveyor_connectors.shared.queues.templates import Template
 
 REQUIRES = ("nats",)
@@ -87,3 +93,37 @@ class NatsSettings(TlsSettings):
     def addresses(self) -> list[Address]:
         """The servers of `url`."""
         return _addresses(self.url)
+
+
+class SourceSettings(NatsSettings):
+    """The settings of the `nats` source."""
+
+    stream: Annotated[Name, Mark.ORIGIN]
+    """The stream to read."""
+    subject: Annotated[SubjectFilter | None, Mark.ORIGIN] = None
+    """Read only the messages with this subject, which may contain the wildcards `*` and `>`."""
+    consumer: Annotated[Name | None, Mark.ORIGIN] = None
+    """The name of a durable pull consumer, which the source creates if needed. A stream with
+    work-queue or interest retention requires it.
+    """
+    start: Start = "earliest"
+    """Where the first run begins: `earliest`, `latest`, or a time like `2026-01-31T12:00:00Z`."""
+    watch: Flag = True
+    """Whether to wait for new messages. If false, the source finishes at the stream's end."""
+    trimmed: Literal["stop", "skip"] = "stop"
+    """What to do if the stream's limits or a purge have removed unread messages. `skip` logs a
+    warning and continues. It does not apply with `consumer`.
+    """
+
+    @model_validator(mode="after")
+    def _check_consumer(self) -> Self:
+        if self.consumer is not None and not self.watch:
+            raise ValueError("a durable consumer has no end; remove consumer or watch: false")
+        return self
+
+
+class SinkSettings(NatsSettings):
+    """The settings of the `nats` sink."""
+
+    subject: SubjectTemplate
+    """The subject to publish to. `{FIELD}` stands for a top-level field of the record."""

@@ -6,16 +6,12 @@ import asyncio
 from collections.abc import Sequence
 
 from conveyor_connectors.connector import Connector, ConnectorType, Finding
-from conveyor_connectors.nats.settings import (
-    REQUIRES,
-    NatsSettings,
-    SubjectTemplate,
-)
+from conveyor_connectors.nats.settings import REQUIRES, SinkSettings
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Sink, sink
 
 
-class NatsSink(NatsSettings, Connector):
+class NatsSink(SinkSettings, Connector):
     """Publishes records to NATS JetStream.
 
     Each record becomes a message with its headers, and counts as written once a stream has stored
@@ -26,9 +22,6 @@ class NatsSink(NatsSettings, Connector):
     connector_type = ConnectorType("nats", "sink", requires=REQUIRES, extra="nats")
     guarantee = "at least once"
     example = 'url: nats://nats:4222\nsubject: "orders.{region}"'
-
-    subject: SubjectTemplate
-    """The subject to publish to. `{FIELD}` stands for a top-level field of the record."""
 
     def build(self, stage: Stage) -> Sink:
         """Return the sink."""

@@ -4,25 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import Annotated, Literal, Self
-
-from pydantic import model_validator
 
 from conveyor_connectors.connector import Connector, ConnectorType, Finding
-from conveyor_connectors.fields import Flag, Mark
-from conveyor_connectors.nats.settings import (
-    REQUIRES,
-    Name,
-    NatsSettings,
-    SubjectFilter,
-)
-from conveyor_connectors.shared.queues.settings import Start
+from conveyor_connectors.nats.settings import REQUIRES, SourceSettings
 from conveyor_connectors.shared.queues.streams import stream_source
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Source, source
 
 
-class NatsSource(NatsSettings, Connector):
+class NatsSource(SourceSettings, Connector):
     """Reads a NATS JetStream stream.
 
     Each message becomes a record with its headers and timestamp. Its subject is the record's key
@@ -36,29 +26,6 @@ class NatsSource(NatsSettings, Connector):
     connector_type = ConnectorType("nats", "source", requires=REQUIRES, extra="nats")
     guarantee = "exactly once; at least once with consumer"
     example = "url: nats://nats:4222\nstream: ORDERS\nsubject: orders.eu.>"
-
-    stream: Annotated[Name, Mark.ORIGIN]
-    """The stream to read."""
-    subject: Annotated[SubjectFilter | None, Mark.ORIGIN] = None
-    """Read only the messages with this subject, which may contain the wildcards `*` and `>`."""
-    consumer: Annotated[Name | None, Mark.ORIGIN] = None
-    """The name of a durable pull consumer, which the source creates if needed. A stream with
-    work-queue or interest retention requires it.
-    """
-    start: Start = "earliest"
-    """Where the first run begins: `earliest`, `latest`, or a time like `2026-01-31T12:00:00Z`."""
-    watch: Flag = True
-    """Whether to wait for new messages. If false, the source finishes at the stream's end."""
-    trimmed: Literal["stop", "skip"] = "stop"
-    """What to do if the stream's limits or a purge have removed unread messages. `skip` logs a
-    warning and continues. It does not apply with `consumer`.
-    """
-
-    @model_validator(mode="after")
-    def _check_consumer(self) -> Self:
-        if self.consumer is not None and not self.watch:
-            raise ValueError("a durable consumer has no end; remove consumer or watch: false")
-        return self
 
     def build(self, stage: Stage) -> Source:
         """Return the source."""

@@ -3,19 +3,15 @@
 from __future__ import annotations
 
 import hashlib
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from conveyor_connectors.nats.messages import headers_to_send
 from conveyor_connectors.nats.session import NO_RESPONDERS, Response, Session
-from conveyor_connectors.nats.settings import subject_template
+from conveyor_connectors.nats.settings import SinkSettings, subject_template
 from conveyor_connectors.shared.queues.payloads import outgoing
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Busy, Context, Partial, Record, Reject
-
-if TYPE_CHECKING:
-    from conveyor_connectors.nats.sink import NatsSink
 
 SUBJECT_BYTES_MAX = 3072
 """By default the server disconnects a client whose protocol line exceeds 4 KiB."""
@@ -37,7 +33,7 @@ class _Confirmation(msgspec.Struct):
 class Publisher:
     """The writer of one sink stage. It handles one call at a time."""
 
-    def __init__(self, config: NatsSink, stage: Stage) -> None:
+    def __init__(self, config: SinkSettings, stage: Stage) -> None:
         self._config, self._stage = config, stage
         self._subject = subject_template(config.subject)
         self._session: Session | None = None

@@ -6,11 +6,8 @@ from typing import TYPE_CHECKING, Annotated
 
 from conveyor_connectors.connector import ConnectorType
 from conveyor_connectors.fields import Mark, Secret
-from conveyor_connectors.shared.sql.settings import (
-    PostgresUrl,
-    SqlSink,
-    postgres_address,
-)
+from conveyor_connectors.postgres.settings import PostgresUrl, postgres_address
+from conveyor_connectors.shared.sql.sink import SqlSink
 from conveyor_connectors.stage import Stage
 
 if TYPE_CHECKING:
@@ -40,6 +37,7 @@ password: ${env:DB_PASSWORD}
 table: orders
 mode: upsert
 key: id"""
+    lowers_names = True
 
     url: Annotated[PostgresUrl, Mark.ADDRESS]
     """The database, as `postgresql://USER@HOST:PORT/DATABASE`, without a password. Add `?sslmode=`

@@ -6,11 +6,8 @@ from typing import TYPE_CHECKING, Annotated
 
 from conveyor_connectors.connector import ConnectorType
 from conveyor_connectors.fields import Mark, Secret
-from conveyor_connectors.shared.sql.settings import (
-    PostgresUrl,
-    SqlSource,
-    postgres_address,
-)
+from conveyor_connectors.postgres.settings import PostgresUrl, postgres_address
+from conveyor_connectors.shared.sql.source import SqlSource
 from conveyor_connectors.stage import Stage
 
 if TYPE_CHECKING:

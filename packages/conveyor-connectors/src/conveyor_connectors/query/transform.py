@@ -12,6 +12,7 @@ from pydantic import AfterValidator, Field, field_validator
 
 from conveyor_connectors.connector import Connector, ConnectorType, Finding
 from conveyor_connectors.fields import ByteCount, DurationMs, Flag, Mark, TimeZone
+from conveyor_connectors.query.references.reading import check_reference, read_reference
 from conveyor_connectors.query.references.settings import ReferenceTable
 from conveyor_connectors.shared.casts import Cast
 from conveyor_connectors.stage import Stage
@@ -136,7 +137,7 @@ tables:
         from conveyor_sdk.queries.declaration import sql  # noqa: PLC0415
 
         for table in self.tables.values():
-            table.check_access(stage)
+            check_reference(table, stage)
         database = state.default_database(stage.storage, {state.VARIABLE: stage.state})
         stage.resources.callback(database.close)
         return sql(
@@ -187,7 +188,7 @@ tables:
     def _references(self, stage: Stage) -> dict[str, Reference]:
         return {
             name: Reference(
-                partial(table.read, stage, self.max_memory),
+                partial(read_reference, table, stage, self.max_memory),
                 timedelta(milliseconds=table.refresh_ms) if table.refresh_ms else None,
             )
             for name, table in self.tables.items()

@@ -7,16 +7,13 @@ import json
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from conveyor_connectors.rabbitmq.connection import RabbitConnection
-from conveyor_connectors.rabbitmq.settings import METADATA_PREFIX, PROPERTIES
+from conveyor_connectors.rabbitmq.settings import METADATA_PREFIX, PROPERTIES, SourceSettings
 from conveyor_connectors.shared.queues.consuming import Consumer, checked
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Record, Reject, Unreadable
-
-if TYPE_CHECKING:
-    from conveyor_connectors.rabbitmq.source import RabbitmqSource
 
 Delivery = tuple[Any, Any, bytes]
 """The method frame, properties and body of a message."""
@@ -28,7 +25,7 @@ _SECONDS_MAX = 10**11
 class QueueConsumer(RabbitConnection, Consumer[Delivery]):
     """One consumer. The broker sends it at most `prefetch` unacknowledged messages."""
 
-    def __init__(self, settings: RabbitmqSource, stage: Stage) -> None:
+    def __init__(self, settings: SourceSettings, stage: Stage) -> None:
         super().__init__(settings, stage)
         self._settings = settings
         self._place = f"a message of queue {settings.queue}"

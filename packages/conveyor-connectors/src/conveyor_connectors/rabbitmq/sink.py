@@ -4,20 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Literal, Self
-
-from pydantic import model_validator
+from typing import TYPE_CHECKING
 
 from conveyor_connectors.connector import Connector, ConnectorType, Finding
-from conveyor_connectors.rabbitmq.settings import BrokerSettings, Name
-from conveyor_connectors.shared.queues.templates import Template
+from conveyor_connectors.rabbitmq.settings import SinkSettings
 from conveyor_connectors.stage import Stage
 
 if TYPE_CHECKING:
     from conveyor_sdk import Sink
 
 
-class RabbitmqSink(BrokerSettings, Connector):
+class RabbitmqSink(SinkSettings, Connector):
     """Publishes records to an exchange or a queue of RabbitMQ.
 
     Each record becomes a persistent message with its headers, type and event time. Its `message_id`
@@ -30,31 +27,6 @@ class RabbitmqSink(BrokerSettings, Connector):
         "url: amqp://rabbitmq:5672\nusername: conveyor\npassword: ${env:RABBITMQ_PASSWORD}\n"
         "exchange: events\nroutingKey: orders.{region}"
     )
-
-    queue: Name = ""
-    """The queue to publish to, through the default exchange. Give either this or `exchange`."""
-    exchange: Name = ""
-    """The exchange to publish to. It must exist."""
-    routing_key: Name = ""
-    """The routing key for `exchange`. `{FIELD}` stands for a top-level field of the record."""
-    unroutable: Literal["wait", "reject"] = "wait"
-    """What to do with a record that reaches no queue. `wait` retries until a queue is bound, and
-    `reject` makes it a dead letter.
-    """
-
-    @model_validator(mode="after")
-    def _check_target(self) -> Self:
-        if bool(self.queue) == bool(self.exchange):
-            raise ValueError("give either queue or exchange")
-        if self.queue and self.routing_key:
-            raise ValueError("routingKey needs exchange instead of queue")
-        self.template()
-        return self
-
-    def template(self) -> Template:
-        """Return the template of the routing key. A field may have dots if it is the whole key."""
-        is_one_field = self.routing_key.rfind("{") == 0 and self.routing_key.endswith("}")
-        return Template(self.routing_key, "" if is_one_field else ".")
 
     def build(self, stage: Stage) -> Sink:
         """Return the sink."""

@@ -4,20 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Annotated, Literal
-
-from pydantic import Field
+from typing import TYPE_CHECKING
 
 from conveyor_connectors.connector import Connector, ConnectorType, Finding
-from conveyor_connectors.fields import Count, Mark
-from conveyor_connectors.rabbitmq.settings import BrokerSettings, Name
+from conveyor_connectors.rabbitmq.settings import SourceSettings
 from conveyor_connectors.stage import Stage
 
 if TYPE_CHECKING:
     from conveyor_sdk import Source
 
 
-class RabbitmqSource(BrokerSettings, Connector):
+class RabbitmqSource(SourceSettings, Connector):
     """Consumes a classic or quorum queue of RabbitMQ.
 
     Each message becomes a record with its headers, type and timestamp. Its key is the routing key.
@@ -31,19 +28,6 @@ class RabbitmqSource(BrokerSettings, Connector):
         "url: amqp://rabbitmq:5672\nusername: conveyor\npassword: ${env:RABBITMQ_PASSWORD}\n"
         "queue: orders"
     )
-
-    queue: Annotated[Name, Field(min_length=1)]
-    """The queue to consume. It must exist."""
-    consumers: Annotated[Count, Field(ge=1, le=64), Mark.ADVANCED] = 1
-    """The number of consumers. Each is a partition, so several can run on different hosts. Only a
-    single consumer keeps the order of the queue.
-    """
-    prefetch: Annotated[Count, Field(ge=1, le=65535), Mark.ADVANCED] = 2000
-    """The maximum number of unacknowledged messages of a consumer. They are held in memory."""
-    oversize: Annotated[Literal["stop", "truncate"], Mark.ADVANCED] = "stop"
-    """What to do with a message above 3.7 MiB. `stop` leaves it in the broker and reads no further.
-    `truncate` acknowledges it, and keeps only its first 64 KiB as a dead letter.
-    """
 
     def build(self, stage: Stage) -> Source:
         """Return the source."""

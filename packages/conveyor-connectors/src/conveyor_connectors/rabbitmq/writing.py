@@ -6,21 +6,18 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import takewhile
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pika
 from pika.exceptions import ShortStringTooLong
 from pika.spec import Basic
 
 from conveyor_connectors.rabbitmq.connection import RabbitConnection
-from conveyor_connectors.rabbitmq.settings import METADATA_PREFIX, NAME_BYTES_MAX
+from conveyor_connectors.rabbitmq.settings import METADATA_PREFIX, NAME_BYTES_MAX, SinkSettings
 from conveyor_connectors.shared.queues.connections import Publisher
 from conveyor_connectors.shared.queues.payloads import outgoing
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Busy, Record, Reject
-
-if TYPE_CHECKING:
-    from conveyor_connectors.rabbitmq.sink import RabbitmqSink
 
 _TOO_LARGE = re.compile(r"is larger than (?:configured )?max size (\d+)")
 _FRAME_OVERHEAD = 20
@@ -38,7 +35,7 @@ class _Sent:
 class ExchangePublisher(RabbitConnection, Publisher):
     """The connection of a `rabbitmq` sink."""
 
-    def __init__(self, settings: RabbitmqSink, stage: Stage) -> None:
+    def __init__(self, settings: SinkSettings, stage: Stage) -> None:
         super().__init__(settings, stage)
         self._settings, self._routing_key = settings, settings.template()
         self._unconfirmed: dict[int, _Sent] = {}

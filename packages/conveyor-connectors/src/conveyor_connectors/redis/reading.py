@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing
 from datetime import datetime
 from itertools import chain
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from conveyor_connectors.policy import Policy
 from conveyor_connectors.redis.client import Client
@@ -22,6 +22,7 @@ from conveyor_connectors.redis.cursor import (
     offset_of,
 )
 from conveyor_connectors.redis.entries import EntryFormat
+from conveyor_connectors.redis.settings import SourceSettings
 from conveyor_connectors.shared.queues.streams import (
     EPOCH,
     MILLISECOND,
@@ -32,9 +33,6 @@ from conveyor_connectors.shared.queues.streams import (
 )
 from conveyor_sdk import Advance, Backlog, Busy, Context, Reject
 from conveyor_sdk.positions.log_offsets import Log
-
-if TYPE_CHECKING:
-    from conveyor_connectors.redis.source import RedisSource
 
 COUNT_MAX, BYTES_MAX = 1000, 4 << 20
 """Redis limits a response only by count, so the count follows the size of recent entries."""
@@ -87,7 +85,7 @@ async def read_page(client: Client, stream: str, offset: int, count: int) -> Pag
 class StreamReader:
     """The reader of one source stage."""
 
-    def __init__(self, config: RedisSource, policy: Policy) -> None:
+    def __init__(self, config: SourceSettings, policy: Policy) -> None:
         self._config, self._policy, self._stream = config, policy, config.stream
         self._format = EntryFormat(config.stream, config.field, config.format)
         self._has_warned = False

@@ -1,13 +1,19 @@
-"""The settings that the `redis` source and sink share."""
+"""The settings of the `redis` source and sink."""
 
 from __future__ import annotations
 
-from typing import Annotated, Self
+from typing import Annotated, Literal, Self
 
 from pydantic import AfterValidator, Field, model_validator
 
-from conveyor_connectors.fields import Mark, Secret
-from conveyor_connectors.shared.queues.settings import Address, Format, TlsSettings, parse_url
+from conveyor_connectors.fields import Count, Flag, Mark, Secret
+from conveyor_connectors.shared.queues.settings import (
+    Address,
+    Format,
+    Start,
+    TlsSettings,
+    parse_url,
+)
 
 _PORTS = {"redis": 6379, "rediss": 6379}
 
@@ -48,3 +54,27 @@ class RedisSettings(TlsSettings):
     def address(self) -> Address:
         """The parts of `url`."""
         return parse_url(self.url, _PORTS)
+
+
+class SourceSettings(RedisSettings):
+    """The settings of the `redis` source."""
+
+    metadata: Flag = False
+    """Whether a record gets its entry's ID as the header `conveyor-redis-id`, and the time in that
+    ID as its event time. This lowers throughput.
+    """
+    start: Start = "earliest"
+    """Where the first run begins: `earliest`, `latest`, or a time like `2026-01-31T12:00:00Z`."""
+    watch: Flag = True
+    """Whether to wait for new entries. If false, the source finishes at the stream's end."""
+    trimmed: Literal["stop", "skip"] = "stop"
+    """What to do if unread entries were trimmed, or the key was deleted. `skip` logs a warning and
+    continues.
+    """
+
+
+class SinkSettings(RedisSettings):
+    """The settings of the `redis` sink."""
+
+    max_length: Annotated[Count, Field(ge=1)] | None = None
+    """Trim the stream to about this many entries, whether or not they have been read."""

@@ -4,18 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import Annotated
-
-from pydantic import Field
 
 from conveyor_connectors.connector import Connector, ConnectorType, Finding
-from conveyor_connectors.fields import Count
-from conveyor_connectors.redis.settings import RedisSettings
+from conveyor_connectors.redis.settings import SinkSettings
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Sink, sink
 
 
-class RedisSink(RedisSettings, Connector):
+class RedisSink(SinkSettings, Connector):
     """Appends records to a Redis stream, which it creates if needed.
 
     Each field of a JSON object becomes a field of the entry: a string as it is, and another value
@@ -26,9 +22,6 @@ class RedisSink(RedisSettings, Connector):
     connector_type = ConnectorType("redis", "sink", requires=("redis",), extra="redis")
     guarantee = "at least once"
     example = "url: redis://cache:6379\nstream: clicks\nmaxLength: 1000000"
-
-    max_length: Annotated[Count, Field(ge=1)] | None = None
-    """Trim the stream to about this many entries, whether or not they have been read."""
 
     def build(self, stage: Stage) -> Sink:
         """Return the sink."""

@@ -4,18 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import Literal
 
 from conveyor_connectors.connector import Connector, ConnectorType, Finding
-from conveyor_connectors.fields import Flag
-from conveyor_connectors.redis.settings import RedisSettings
-from conveyor_connectors.shared.queues.settings import Start
+from conveyor_connectors.redis.settings import SourceSettings
 from conveyor_connectors.shared.queues.streams import stream_source
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Source
 
 
-class RedisSource(RedisSettings, Connector):
+class RedisSource(SourceSettings, Connector):
     """Reads a Redis stream.
 
     Each entry becomes a JSON object of strings, unless `field` selects one field as the record.
@@ -27,19 +24,6 @@ class RedisSource(RedisSettings, Connector):
     connector_type = ConnectorType("redis", "source", requires=("redis",), extra="redis")
     guarantee = "exactly once"
     example = "url: redis://cache:6379\nstream: clicks"
-
-    metadata: Flag = False
-    """Whether a record gets its entry's ID as the header `conveyor-redis-id`, and the time in that
-    ID as its event time. This lowers throughput.
-    """
-    start: Start = "earliest"
-    """Where the first run begins: `earliest`, `latest`, or a time like `2026-01-31T12:00:00Z`."""
-    watch: Flag = True
-    """Whether to wait for new entries. If false, the source finishes at the stream's end."""
-    trimmed: Literal["stop", "skip"] = "stop"
-    """What to do if unread entries were trimmed, or the key was deleted. `skip` logs a warning and
-    continues.
-    """
 
     def build(self, stage: Stage) -> Source:
         """Return the source."""

@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from conveyor_connectors.redis.client import Client, Command
 from conveyor_connectors.redis.entries import EntryFormat
+from conveyor_connectors.redis.settings import SinkSettings
 from conveyor_sdk import Partial, Record, Reject
-
-if TYPE_CHECKING:
-    from conveyor_connectors.redis.sink import RedisSink
 
 
 class StreamWriter:
     """The writer of one sink stage."""
 
-    def __init__(self, config: RedisSink, client: Client) -> None:
+    def __init__(self, config: SinkSettings, client: Client) -> None:
         self._client = client
         self._format = EntryFormat(config.stream, config.field, config.format)
         trim: Command = ("MAXLEN", "~", config.max_length) if config.max_length else ()

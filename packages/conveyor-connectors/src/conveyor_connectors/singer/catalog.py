@@ -4,23 +4,21 @@ from __future__ import annotations
 
 from contextlib import aclosing
 from decimal import Decimal
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
 from conveyor_connectors.policy import Policy
 from conveyor_connectors.singer.process import RETRY_S, tap_lines
+from conveyor_connectors.singer.settings import SourceSettings
 from conveyor_sdk import Busy
-
-if TYPE_CHECKING:
-    from conveyor_connectors.singer.source import SingerSource
 
 CATALOG_BYTES_MAX = 128 << 20
 _decode = msgspec.json.Decoder(float_hook=Decimal).decode
 _encode = msgspec.json.Encoder(decimal_format="number").encode
 
 
-async def discover(config: SingerSource, policy: Policy) -> tuple[bytes, list[str]]:
+async def discover(config: SourceSettings, policy: Policy) -> tuple[bytes, list[str]]:
     """Return the catalog to run the tap with, and the IDs of the selected streams.
 
     Raises:

@@ -9,15 +9,12 @@ from collections.abc import AsyncGenerator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING
 
-from conveyor_connectors.host.launch import clean_environment, exit_text
 from conveyor_connectors.policy import Policy
+from conveyor_connectors.shared.processes import clean_environment, exit_text
+from conveyor_connectors.singer.settings import SourceSettings
 from conveyor_sdk import Busy, Reject
 from conveyor_sdk.process.redaction import redacted
-
-if TYPE_CHECKING:
-    from conveyor_connectors.singer.source import SingerSource
 
 LINE_BYTES_MAX = 32 << 20
 RETRY_S = 30.0
@@ -27,7 +24,7 @@ _log = logging.getLogger("conveyor_connectors.singer")
 
 
 async def tap_lines(
-    config: SingerSource, policy: Policy, files: Mapping[str, bytes], *flags: str
+    config: SourceSettings, policy: Policy, files: Mapping[str, bytes], *flags: str
 ) -> AsyncGenerator[bytes, None]:
     """Run the tap, and yield the lines of its output. Closing the generator stops the tap.
 
@@ -83,7 +80,7 @@ def _environment(policy: Policy, home: str) -> dict[str, str]:
 class _Tap:
     """A running tap. Its log is read continuously, because a full pipe would block it."""
 
-    def __init__(self, config: SingerSource, process: asyncio.subprocess.Process) -> None:
+    def __init__(self, config: SourceSettings, process: asyncio.subprocess.Process) -> None:
         self._name, self._timeout_s = config.tap, config.idle_timeout_ms / 1000
         self._process = process
         self._last_logged: deque[str] = deque(maxlen=3)

@@ -9,18 +9,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from conveyor_connectors.shared.journal.journal import Journal
 from conveyor_connectors.shared.journal.store import Store
 from conveyor_connectors.singer.catalog import discover
 from conveyor_connectors.singer.messages import Messages, State
 from conveyor_connectors.singer.process import tap_lines
+from conveyor_connectors.singer.settings import SourceSettings
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Advance, Context, Reject, Source, source
-
-if TYPE_CHECKING:
-    from conveyor_connectors.singer.source import SingerSource
 
 FORMAT = 1
 STATES_KEPT = 100
@@ -28,7 +26,7 @@ STATES_KEPT = 100
 _TABLES = ("CREATE TABLE IF NOT EXISTS states (number BIGINT PRIMARY KEY, state TEXT NOT NULL)",)
 
 
-def build_source(config: SingerSource, stage: Stage) -> Source:
+def build_source(config: SourceSettings, stage: Stage) -> Source:
     """Return the source."""
     journal = Journal(stage, _TABLES)
 

@@ -11,8 +11,9 @@ from dataclasses import replace
 from pathlib import Path
 
 from conveyor_connectors.connector import Connector
-from conveyor_connectors.host.launch import COMMAND, WorkerSpec, clean_environment
+from conveyor_connectors.host.launch import COMMAND, WorkerSpec
 from conveyor_connectors.policy import Policy
+from conveyor_connectors.shared.processes import clean_environment
 
 _VALIDATE = """
 import sys, pkgutil

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from conveyor_connectors.postgres.cdc import pgoutput
 from conveyor_connectors.postgres.cdc.pgoutput import UNCHANGED, MalformedMessageError, parse
 from conveyor_connectors.postgres.cdc.position import Known, Position
-from conveyor_connectors.postgres.cdc.source import TABLES_MAX
+from conveyor_connectors.postgres.cdc.settings import TABLES_MAX
 from conveyor_sdk.positions.position import OpaquePositions
 
 HEADER = b"w" + bytes(24)

@@ -19,6 +19,7 @@ from harness.servers.minio import CREDENTIALS
 from harness.servers.postgresql import make_database
 
 from conveyor_connectors.policy import Forbidden
+from conveyor_connectors.query.references.reading import read_reference
 from conveyor_connectors.query.references.settings import ReferenceTable
 from conveyor_sdk import Busy
 
@@ -26,7 +27,7 @@ from conveyor_sdk import Busy
 @pytest.fixture
 def read(stage, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    return lambda limit=1 << 20, **config: ReferenceTable(**config).read(stage, limit)
+    return lambda limit=1 << 20, **config: read_reference(ReferenceTable(**config), stage, limit)
 
 
 def test_files_are_combined_by_column_name(read):
@@ -86,7 +87,7 @@ def test_objects_are_read_from_s3(stage, minio):
     }
     table = ReferenceTable(path=f"s3://{bucket}/shops", s3=s3)
     with pytest.raises(Forbidden):
-        table.read(stage, 1000)
+        read_reference(table, stage, 1000)
     policy = stage.policy.model_copy(update={"read": (table.path,)})
     assert table.read(replace(stage, policy=policy), 1000).to_pydict() == {"shop": ["a"]}
 

@@ -8,7 +8,6 @@ import zlib
 from collections.abc import Generator, Iterator
 from contextlib import closing
 from itertools import islice
-from typing import TYPE_CHECKING
 
 import pymysql
 from pymysql.constants import ER
@@ -19,6 +18,7 @@ from conveyor_connectors.mysql.cdc.checks import explained, findings
 from conveyor_connectors.mysql.cdc.lag import Progress
 from conveyor_connectors.mysql.cdc.position import SEEK, Keep, Position
 from conveyor_connectors.mysql.cdc.server import Server
+from conveyor_connectors.mysql.cdc.settings import SourceSettings
 from conveyor_connectors.mysql.cdc.tables import CapturedTable
 from conveyor_connectors.mysql.database import MysqlBackend
 from conveyor_connectors.mysql.dialect import outcome_of
@@ -28,16 +28,13 @@ from conveyor_sdk import Busy, Record, Reject
 from conveyor_sdk.destinations.server_trouble import ServerTrouble
 from conveyor_sdk.source_events import Advance
 
-if TYPE_CHECKING:
-    from conveyor_connectors.mysql.cdc.source import MysqlCdcSource
-
 ADVANCE_EVERY_S = 0.5
 BATCH_RECORDS = 1000
 log = logging.getLogger(__name__)
 
 
 def capture(
-    config: MysqlCdcSource, backend: MysqlBackend, resume: object, keep: Keep, progress: Progress
+    config: SourceSettings, backend: MysqlBackend, resume: object, keep: Keep, progress: Progress
 ) -> Generator[list[object], None, None]:
     """Yield what the source emits, in batches. An idle server causes empty ones."""
     try:
@@ -63,7 +60,7 @@ def capture(
 
 class _Capture:
     def __init__(
-        self, config: MysqlCdcSource, server: Server, position: Position, progress: Progress
+        self, config: SourceSettings, server: Server, position: Position, progress: Progress
     ) -> None:
         self._config, self._server, self._position = config, server, position
         self._tables = [CapturedTable(name, server) for name in config.tables]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from uuid import UUID
 
 from conveyor_connectors.mysql.cdc import binlog
@@ -15,15 +15,13 @@ from conveyor_connectors.mysql.cdc.gtids import TAGGED
 from conveyor_connectors.mysql.cdc.position import SEEK, Position
 from conveyor_connectors.mysql.cdc.query_event import read_statement
 from conveyor_connectors.mysql.cdc.server import Server
+from conveyor_connectors.mysql.cdc.settings import SourceSettings
 from conveyor_connectors.mysql.cdc.statements import Effect, Statement
 from conveyor_connectors.mysql.cdc.table_map import TableMap
 from conveyor_connectors.mysql.cdc.tables import CapturedTable, Records
 from conveyor_connectors.mysql.cdc.wire import Buffer
 from conveyor_connectors.shared.change_records import BEFORE, TRANSACTION, VERSION, Operation
 from conveyor_sdk import Busy, Reject
-
-if TYPE_CHECKING:
-    from conveyor_connectors.mysql.cdc.source import MysqlCdcSource
 
 SAVEPOINTS_MAX = 10_000
 _OPERATIONS: dict[int, Operation] = {
@@ -62,7 +60,7 @@ class Changes:
 
     def __init__(
         self,
-        config: MysqlCdcSource,
+        config: SourceSettings,
         server: Server,
         tables: Sequence[CapturedTable],
         position: Position,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing
-from typing import TYPE_CHECKING
 
 import pymysql
 from pymysql.constants import ER
@@ -12,14 +11,12 @@ from pymysql.constants import ER
 from conveyor_connectors.connector import Finding
 from conveyor_connectors.mysql.cdc.binlog import read_events
 from conveyor_connectors.mysql.cdc.server import Server
+from conveyor_connectors.mysql.cdc.settings import SourceSettings
 from conveyor_connectors.mysql.cdc.statements import Statement
 from conveyor_connectors.mysql.cdc.tables import CapturedTable
 from conveyor_connectors.mysql.database import MysqlBackend
 from conveyor_connectors.mysql.dialect import outcome_of
 from conveyor_connectors.shared.sql.reading.plan import UnusableTable
-
-if TYPE_CHECKING:
-    from conveyor_connectors.mysql.cdc.source import MysqlCdcSource
 
 _DAY_S = 86_400
 _REQUIRED = {
@@ -35,7 +32,7 @@ _REQUIRED = {
 _GTID_MODES = ["OFF", "OFF_PERMISSIVE", "ON_PERMISSIVE", "ON"]
 
 
-def check_source(backend: MysqlBackend, config: MysqlCdcSource) -> list[Finding]:
+def check_source(backend: MysqlBackend, config: SourceSettings) -> list[Finding]:
     """Connect and check, without changing anything."""
     try:
         with closing(Server(backend)) as server:
@@ -47,7 +44,7 @@ def check_source(backend: MysqlBackend, config: MysqlCdcSource) -> list[Finding]
         raise outcome_of(error) from None
 
 
-def findings(server: Server, config: MysqlCdcSource) -> Iterator[Finding]:
+def findings(server: Server, config: SourceSettings) -> Iterator[Finding]:
     """Check the settings, the privileges and the tables."""
     yield from _settings(server)
     yield from _risks(server)
@@ -106,7 +103,7 @@ def _risks(server: Server) -> Iterator[Finding]:
         yield Finding(name, "warning", message, f"add {name} to my.cnf, and restart the server")
 
 
-def check_definition(server: Server, table: CapturedTable, config: MysqlCdcSource) -> Finding:
+def check_definition(server: Server, table: CapturedTable, config: SourceSettings) -> Finding:
     """Check a table. `information_schema` hides foreign keys from a user who can only read."""
     subject = f"table {table.name}"
     created = server.query(f"SHOW CREATE TABLE {server.session.table_sql(table.name)}")[0][1]
@@ -119,7 +116,7 @@ def check_definition(server: Server, table: CapturedTable, config: MysqlCdcSourc
 
 
 def check_cascades(
-    statement: Statement, table: CapturedTable, config: MysqlCdcSource
+    statement: Statement, table: CapturedTable, config: SourceSettings
 ) -> Finding | None:
     """Report the foreign key actions that a statement defines."""
     on_delete = statement.cascade("DELETE")

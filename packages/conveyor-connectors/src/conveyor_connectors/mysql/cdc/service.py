@@ -6,16 +6,14 @@ import asyncio
 import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Generator
 from contextlib import aclosing, closing, suppress
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from conveyor_connectors.mysql.cdc.capture import capture
 from conveyor_connectors.mysql.cdc.lag import Progress, measure
+from conveyor_connectors.mysql.cdc.settings import SourceSettings
 from conveyor_connectors.shared.journal.journal import Journal
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Context, Source, source
-
-if TYPE_CHECKING:
-    from conveyor_connectors.mysql.cdc.source import MysqlCdcSource
 
 T = TypeVar("T")
 
@@ -24,7 +22,7 @@ JOURNAL_TIMEOUT_S = 120
 _TABLE = "CREATE TABLE IF NOT EXISTS binlog_positions (name TEXT PRIMARY KEY, value TEXT)"
 
 
-def build_source(config: MysqlCdcSource, stage: Stage) -> Source:
+def build_source(config: SourceSettings, stage: Stage) -> Source:
     """Return the service."""
     backend, journal = config.backend(stage), Journal(stage, [_TABLE])
 

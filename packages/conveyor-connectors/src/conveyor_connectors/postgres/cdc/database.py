@@ -6,19 +6,17 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from conveyor_connectors.postgres.cdc.catalog import CapturedTable, read_tables
 from conveyor_connectors.postgres.cdc.checks import Setup
 from conveyor_connectors.postgres.cdc.position import SEEK
 from conveyor_connectors.postgres.cdc.records import TEXT_SETTINGS, Shape
 from conveyor_connectors.postgres.cdc.replication import Replication, replication
+from conveyor_connectors.postgres.cdc.settings import SourceSettings
 from conveyor_connectors.shared.sql.dialect import Session
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Busy
-
-if TYPE_CHECKING:
-    from conveyor_connectors.postgres.cdc.source import PostgresCdcSource
 
 T = TypeVar("T")
 
@@ -47,7 +45,7 @@ class SourceDatabase:
         publication: The name of the publication.
     """
 
-    def __init__(self, config: PostgresCdcSource, stage: Stage, term: int) -> None:
+    def __init__(self, config: SourceSettings, stage: Stage, term: int) -> None:
         self.config = config
         self.slot, self.publication = config.slot_name(stage), config.publication_name(stage)
         self._backend = config.backend(stage)

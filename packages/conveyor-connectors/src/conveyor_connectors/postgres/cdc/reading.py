@@ -7,7 +7,6 @@ import logging
 import time
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, closing, suppress
-from typing import TYPE_CHECKING
 
 import psycopg
 
@@ -20,12 +19,10 @@ from conveyor_connectors.postgres.cdc.monitor import Monitor
 from conveyor_connectors.postgres.cdc.opening import open_position, verified_slot, verify_history
 from conveyor_connectors.postgres.cdc.position import Position
 from conveyor_connectors.postgres.cdc.replication import Replication
+from conveyor_connectors.postgres.cdc.settings import SourceSettings
 from conveyor_connectors.shared.change_records import version
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import Advance, Context, Source, source
-
-if TYPE_CHECKING:
-    from conveyor_connectors.postgres.cdc.source import PostgresCdcSource
 
 RESET = b"reset"
 """The position before the first one, while rows from before the snapshot are being deleted."""
@@ -34,7 +31,7 @@ STATUS_S = 0.5
 _log = logging.getLogger(__name__)
 
 
-def build_source(config: PostgresCdcSource, stage: Stage) -> Source:
+def build_source(config: SourceSettings, stage: Stage) -> Source:
     """Return the service. `conveyor pause` and `conveyor delete` find the slot in its origin."""
     committed: dict[int, int] = {}
 

@@ -9,9 +9,9 @@ from typing import Any
 
 import msgspec
 
-from conveyor_connectors import change_records
 from conveyor_connectors.postgres.cdc.catalog import CapturedTable, TableColumn, built_in_types
 from conveyor_connectors.postgres.cdc.pgoutput import UNCHANGED, Attribute
+from conveyor_connectors.shared import change_records
 from conveyor_connectors.shared.change_records import VERSION, Operation, format_names, record_key
 from conveyor_connectors.shared.sql.dialect import Session
 from conveyor_connectors.shared.sql.schema import Column

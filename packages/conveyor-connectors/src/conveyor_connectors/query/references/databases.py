@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import closing
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pyarrow as pa
 
 from conveyor_connectors.files.casting import cast_values
+from conveyor_connectors.query.references.settings import ReferenceTable
 from conveyor_connectors.shared.casts import Cast
 from conveyor_connectors.shared.sql.dialect import Backend
 from conveyor_connectors.shared.sql.reading.records import FORMS
@@ -16,9 +17,6 @@ from conveyor_connectors.shared.sql.schema import Column, Table, column_of, spel
 from conveyor_sdk import Busy
 from conveyor_sdk.queries.column_types import column_type
 from conveyor_sdk.tables.json_values import MISFITS, array_of
-
-if TYPE_CHECKING:
-    from conveyor_connectors.query.references.settings import ReferenceTable
 
 _VALUE_BYTES = 64
 """An estimate of the memory that a driver needs for each value."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from itertools import islice
-from typing import TYPE_CHECKING
 
 import pyarrow as pa
 
@@ -20,12 +19,10 @@ from conveyor_connectors.files.formats import Content, CsvContent, ParquetConten
 from conveyor_connectors.files.locations import Opened, printable
 from conveyor_connectors.files.row_settings import RowSettings
 from conveyor_connectors.files.rows import finished_rows
+from conveyor_connectors.files.settings import SourceSettings
 from conveyor_connectors.policy import Policy
+from conveyor_connectors.query.references.settings import ReferenceTable
 from conveyor_sdk import Busy
-
-if TYPE_CHECKING:
-    from conveyor_connectors.files.source import FilesSource
-    from conveyor_connectors.query.references.settings import ReferenceTable
 
 FILES_MAX = 10_000
 
@@ -35,7 +32,7 @@ def _fail(reason: str) -> None:
 
 
 def read_files(
-    config: ReferenceTable | FilesSource,
+    config: ReferenceTable | SourceSettings,
     policy: Policy,
     bytes_max: int,
     on_bad_row: Callable[[str], None] = _fail,

@@ -2,37 +2,21 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Self
+from typing import Annotated, Any, ClassVar, Self
 
 from pydantic import AfterValidator, Field, field_validator, model_validator
 from pydantic.alias_generators import to_camel
 
-from conveyor_connectors.connector import ConnectorType
-from conveyor_connectors.duckdb.source import DuckdbSource
 from conveyor_connectors.fields import DurationMs, Mark, Secret
-from conveyor_connectors.files.access import check_access
 from conveyor_connectors.files.row_settings import RowSettings
-from conveyor_connectors.mysql.source import MysqlSource
-from conveyor_connectors.postgres.source import PostgresSource
+from conveyor_connectors.mysql.settings import mysql_address
+from conveyor_connectors.postgres.settings import postgres_address
 from conveyor_connectors.shared.locations.s3 import S3Settings, checked_path, is_s3
-from conveyor_connectors.shared.sql.settings import (
-    SqlSource,
-    TableName,
-    mysql_address,
-    postgres_address,
-)
-from conveyor_connectors.sqlite.source import SqliteSource
-from conveyor_connectors.stage import Stage
+from conveyor_connectors.shared.sql.settings import TableName
 from conveyor_registry.model.units import Within
-from conveyor_sdk.errors import DefinitionError
 
-if TYPE_CHECKING:
-    import pyarrow as pa
-
-    from conveyor_connectors.shared.sql.dialect import Backend
-
-_MYSQL = ("mysql:", "mariadb:")
-_OF_SERVERS = {"url", "password", "ca"}
+MYSQL_SCHEMES = ("mysql:", "mariadb:")
+OF_SERVERS = {"url", "password", "ca"}
 _OF_DATABASES = {"table", "columns", "types", "refresh_ms"}
 
 
@@ -69,7 +53,7 @@ class ReferenceTable(RowSettings):
     @classmethod
     def _check_url(cls, url: str | None) -> str | None:
         if url is not None:
-            (mysql_address if url.startswith(_MYSQL) else postgres_address)(url)
+            (mysql_address if url.startswith(MYSQL_SCHEMES) else postgres_address)(url)
         return url
 
     @model_validator(mode="after")
@@ -80,52 +64,11 @@ class ReferenceTable(RowSettings):
         if self.table is None:
             if self.url or path.endswith((".sqlite", ".sqlite3", ".db", ".duckdb")):
                 raise ValueError("set table to the name of a table or view in the database")
-            unused = given & _OF_SERVERS
+            unused = given & OF_SERVERS
         elif is_s3(path):
             raise ValueError("table needs a local SQLite or DuckDB file, or url")
         else:
-            unused = given - _OF_DATABASES - (_OF_SERVERS if self.url else {"path"})
+            unused = given - _OF_DATABASES - (OF_SERVERS if self.url else {"path"})
         if unused:
             raise ValueError(f"{to_camel(min(unused))} does not apply to this table; remove it")
         return self
-
-    def check_access(self, stage: Stage) -> None:
-        """Raise `Forbidden` or `DefinitionError` if the host may not or cannot read the table."""
-        if self.path is None:
-            self._backend(stage)
-        else:
-            check_access(self.path, stage.policy)
-
-    def read(self, stage: Stage, bytes_max: int) -> pa.Table:
-        """Return all rows, or raise `Busy`. It blocks."""
-        from conveyor_connectors.query.references import databases, files  # noqa: PLC0415
-
-        if self.table is None:
-            return files.read_files(self, stage.policy, bytes_max)
-        return databases.read_table(self, self._backend(stage), bytes_max)
-
-    def _backend(self, stage: Stage) -> Backend:
-        source: type[SqlSource]
-        if self.url is not None:
-            source = MysqlSource if self.url.startswith(_MYSQL) else PostgresSource
-        else:
-            source = DuckdbSource if _is_duckdb(self.path or "", stage) else SqliteSource
-        _check_installed(source.connector_type)
-        keys = self.model_fields_set & {"path", "table", *_OF_SERVERS}
-        return source.model_validate({key: getattr(self, key) for key in keys}).backend(stage)
-
-
-def _is_duckdb(path: str, stage: Stage) -> bool:
-    """Both databases use the extension `.db`, so the content decides."""
-    real = stage.policy.readable(path)
-    if not real.is_file():
-        return False
-    with real.open("rb") as file:
-        return file.read(12).endswith(b"DUCK")
-
-
-def _check_installed(kind: ConnectorType) -> None:
-    if kind.missing_modules():
-        raise DefinitionError(
-            f"a table in {kind.name} needs the `{kind.extra}` extra of conveyor-connectors"
-        )

@@ -6,13 +6,13 @@ from typing import Annotated, Literal
 
 from pydantic import BeforeValidator, Field, field_validator
 
-from conveyor_connectors.connector import Connector
+from conveyor_connectors.connector import Settings
 from conveyor_connectors.fields import Mark, listed
 from conveyor_connectors.shared.sql.settings import PageRows, TableName
 
 
-class ChangeSource(Connector):
-    """Base class of the change data capture sources."""
+class CaptureSettings(Settings):
+    """Which tables a change data capture source reads, and how it starts."""
 
     tables: Annotated[
         tuple[TableName, ...], Field(min_length=1), BeforeValidator(listed), Mark.ORIGIN

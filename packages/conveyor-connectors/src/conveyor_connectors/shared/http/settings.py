@@ -1,4 +1,4 @@
-"""The settings that the `http` source and sink share."""
+"""The settings of an HTTP client."""
 
 from __future__ import annotations
 

@@ -1,34 +1,23 @@
-"""The configuration that the SQL connectors share."""
+"""The settings that the SQL connectors share."""
 
 from __future__ import annotations
 
 import re
-from abc import abstractmethod
 from collections.abc import Collection, Mapping, Sequence
-from typing import TYPE_CHECKING, Annotated, Literal, NamedTuple, Self
+from typing import Annotated, ClassVar, Literal, NamedTuple, Self
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from pydantic import AfterValidator, Field, field_validator, model_validator
 
-from conveyor_connectors.connector import Connector, Finding
+from conveyor_connectors.connector import Settings
 from conveyor_connectors.fields import Count, DurationMs, Mark
 from conveyor_connectors.shared.sql.schema import KINDS, column_of, name_parts, shortened
 from conveyor_registry.model.units import Within
 
-if TYPE_CHECKING:
-    from conveyor_connectors.shared.sql.dialect import Backend
-    from conveyor_connectors.stage import Stage
-    from conveyor_sdk import Sink, Source
-
 TABLE_BYTES_MAX = 63
 _PLACEHOLDER = re.compile(r"\{(schema|table)\}")
 _HOST = re.compile(r"[A-Za-z0-9_.-]+|[0-9A-Fa-f:.]+")
-_SSL_MODES = ("disable", "prefer", "require", "verify-ca", "verify-full")
-_POSTGRES_OPTIONS = {
-    "sslmode": _SSL_MODES,
-    "channel_binding": ("disable", "prefer", "require"),
-    "application_name": (),
-}
+SSL_MODES = ("disable", "prefer", "require", "verify-ca", "verify-full")
 
 
 class Address(NamedTuple):
@@ -41,17 +30,7 @@ class Address(NamedTuple):
     options: dict[str, str]
 
 
-def postgres_address(url: str) -> Address:
-    """Parse a PostgreSQL URL, or raise `ValueError`."""
-    return _address(url, ("postgresql", "postgres"), 5432, _POSTGRES_OPTIONS)
-
-
-def mysql_address(url: str) -> Address:
-    """Parse a MySQL URL, or raise `ValueError`."""
-    return _address(url, ("mysql", "mariadb"), 3306, {"sslmode": _SSL_MODES})
-
-
-def _address(
+def parse_address(
     url: str, schemes: Sequence[str], port: int, allowed: Mapping[str, Collection[str]]
 ) -> Address:
     """No message quotes the URL, which may contain a password."""
@@ -88,15 +67,60 @@ def _check_type(name: str) -> str:
     return name
 
 
-PostgresUrl = Annotated[str, AfterValidator(lambda url: postgres_address(url) and url)]
-MysqlUrl = Annotated[str, AfterValidator(lambda url: mysql_address(url) and url)]
 TableName = Annotated[str, AfterValidator(_check_table)]
 ColumnName = Annotated[str, Field(pattern=r"^[^\x00]+$")]
 PageRows = Annotated[Count, Field(ge=1, le=100_000)]
 
 
-class SqlSink(Connector):
-    """Base class of the SQL sinks."""
+class SourceSettings(Settings):
+    """The settings of a SQL source."""
+
+    table: Annotated[TableName, Mark.ORIGIN]
+    """The table, written as in SQL: `orders`, `shop.orders` or `"Daily Orders"`. It needs a primary
+    key, or a unique index on `NOT NULL` columns, which becomes each record's key.
+    """
+    cursor: Annotated[ColumnName | None, Mark.ORIGIN] = None
+    """A `NOT NULL` column that increases whenever a row changes, such as `updated_at`. If unset,
+    the source reads in the order of the primary key, and sees no updates.
+    """
+    columns: tuple[ColumnName, ...] = ()
+    """The columns to emit. Defaults to all."""
+    event_time: ColumnName | None = None
+    """The column with each record's event time: a timestamp with a time zone, or a date."""
+    interval_ms: Annotated[DurationMs, Within("10ms", "7d")] | None = None
+    """The pause between polls. If unset, the source finishes after one poll."""
+    settle_ms: DurationMs | None = None
+    """Read a row only when its timestamp cursor is this old on the database's clock, so that
+    earlier transactions have committed. A row from a longer transaction can be missed. A timestamp
+    without a time zone is taken to be in the server's zone, or in UTC for a file.
+    """
+    lookback_ms: DurationMs | None = None
+    """Read this much time before the timestamp cursor again in each poll, to find rows that were
+    committed late. Unchanged rows are emitted again only after a restart, or if the window has more
+    than 100,000 rows.
+    """
+    batch_size: Annotated[PageRows, Mark.ADVANCED] = 1000
+    """The number of rows per query."""
+
+    @field_validator("columns")
+    @classmethod
+    def _check_columns(cls, names: tuple[str, ...]) -> tuple[str, ...]:
+        if len(set(names)) < len(names):
+            raise ValueError("a column is listed twice")
+        return names
+
+    @model_validator(mode="after")
+    def _check_cursor(self) -> Self:
+        if self.cursor is None and (self.settle_ms or self.lookback_ms):
+            raise ValueError("settle and lookback need cursor, as in cursor: updated_at")
+        return self
+
+
+class SinkSettings(Settings):
+    """The settings of a SQL sink."""
+
+    lowers_names: ClassVar[bool] = False
+    """Whether the database converts unquoted names to lower case."""
 
     table: TableName = ""
     """The table, written as in SQL: `orders`, `shop.orders` or `"Daily Orders"`. It is optional
@@ -142,7 +166,7 @@ class SqlSink(Connector):
         if not _PLACEHOLDER.search(template):
             return template
         names = {"schema": schema, "table": table}
-        parts = name_parts(template, lower=self.connector_type.name == "postgres")
+        parts = name_parts(template, lower=self.lowers_names)
         parts = [_PLACEHOLDER.sub(lambda found: names[found[1]], one) for one in parts]
         parts = [shortened(one, TABLE_BYTES_MAX).replace('"', '""') for one in parts]
         return ".".join(one if re.fullmatch("[a-z0-9_]+", one) else f'"{one}"' for one in parts)
@@ -168,80 +192,3 @@ class SqlSink(Connector):
         if len(set(self.keys)) < len(self.keys):
             raise ValueError("key lists a column twice")
         return self
-
-    @abstractmethod
-    def backend(self, stage: Stage) -> Backend:
-        """Return the database, without connecting to it."""
-
-    def build(self, stage: Stage) -> Sink:
-        """Return the sink."""
-        from conveyor_connectors.shared.sql.writing.service import build_sink  # noqa: PLC0415
-
-        return build_sink(self, self.backend(stage), stage)
-
-    def check(self, stage: Stage) -> Sequence[Finding]:
-        """Check the login, the table, its key and the privileges."""
-        from conveyor_connectors.shared.sql.writing.checks import check_sink  # noqa: PLC0415
-
-        return check_sink(self, self.backend(stage))
-
-
-class SqlSource(Connector):
-    """Base class of the SQL sources."""
-
-    table: Annotated[TableName, Mark.ORIGIN]
-    """The table, written as in SQL: `orders`, `shop.orders` or `"Daily Orders"`. It needs a primary
-    key, or a unique index on `NOT NULL` columns, which becomes each record's key.
-    """
-    cursor: Annotated[ColumnName | None, Mark.ORIGIN] = None
-    """A `NOT NULL` column that increases whenever a row changes, such as `updated_at`. If unset,
-    the source reads in the order of the primary key, and sees no updates.
-    """
-    columns: tuple[ColumnName, ...] = ()
-    """The columns to emit. Defaults to all."""
-    event_time: ColumnName | None = None
-    """The column with each record's event time: a timestamp with a time zone, or a date."""
-    interval_ms: Annotated[DurationMs, Within("10ms", "7d")] | None = None
-    """The pause between polls. If unset, the source finishes after one poll."""
-    settle_ms: DurationMs | None = None
-    """Read a row only when its timestamp cursor is this old on the database's clock, so that
-    earlier transactions have committed. A row from a longer transaction can be missed. A timestamp
-    without a time zone is taken to be in the server's zone, or in UTC for a file.
-    """
-    lookback_ms: DurationMs | None = None
-    """Read this much time before the timestamp cursor again in each poll, to find rows that were
-    committed late. Unchanged rows are emitted again only after a restart, or if the window has more
-    than 100,000 rows.
-    """
-    batch_size: Annotated[PageRows, Mark.ADVANCED] = 1000
-    """The number of rows per query."""
-
-    @field_validator("columns")
-    @classmethod
-    def _check_columns(cls, names: tuple[str, ...]) -> tuple[str, ...]:
-        if len(set(names)) < len(names):
-            raise ValueError("a column is listed twice")
-        return names
-
-    @model_validator(mode="after")
-    def _check_cursor(self) -> Self:
-        if self.cursor is None and (self.settle_ms or self.lookback_ms):
-            raise ValueError("settle and lookback need cursor, as in cursor: updated_at")
-        return self
-
-    @abstractmethod
-    def backend(self, stage: Stage) -> Backend:
-        """Return the database, without connecting to it."""
-
-    def build(self, stage: Stage) -> Source:
-        """Return the source."""
-        from conveyor_connectors.shared.sql.reading.polling import build_source  # noqa: PLC0415
-
-        self.backend(stage)  # Checks the policy.
-        return build_source(self, stage)
-
-    def check(self, stage: Stage) -> Sequence[Finding]:
-        """Check the login, the table, its key, the cursor's index and the privileges."""
-        from conveyor_connectors.shared.sql.reading.checks import check_source  # noqa: PLC0415
-
-        return check_source(self, self.backend(stage))

@@ -7,10 +7,10 @@ from contextlib import closing
 from conveyor_connectors.connector import Finding
 from conveyor_connectors.shared.sql.dialect import Backend
 from conveyor_connectors.shared.sql.reading.plan import Plan, UnusableTable
-from conveyor_connectors.shared.sql.settings import SqlSource
+from conveyor_connectors.shared.sql.settings import SourceSettings
 
 
-def check_source(config: SqlSource, backend: Backend) -> list[Finding]:
+def check_source(config: SourceSettings, backend: Backend) -> list[Finding]:
     """Check a source without reading its rows."""
     with closing(backend), backend.reading() as session:
         table, privileges = session.inspect(config.table, ["SELECT"])

@@ -14,7 +14,7 @@ from typing import Any
 from conveyor_connectors.connector import Finding
 from conveyor_connectors.shared.sql.dialect import Session
 from conveyor_connectors.shared.sql.schema import Column, Table, spelling
-from conveyor_connectors.shared.sql.settings import SqlSource
+from conveyor_connectors.shared.sql.settings import SourceSettings
 from conveyor_sdk import Busy
 
 Place = Sequence[Any]
@@ -43,7 +43,7 @@ class Plan:
         UnusableTable: The table does not suit the configuration.
     """
 
-    def __init__(self, config: SqlSource, session: Session, table: Table | None) -> None:
+    def __init__(self, config: SourceSettings, session: Session, table: Table | None) -> None:
         if table is None:
             raise UnusableTable(config.table, "it does not exist", "create it, or correct table")
         self._config, self._session, self._table = config, session, table

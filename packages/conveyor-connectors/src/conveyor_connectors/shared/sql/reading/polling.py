@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, TypeVar
 from conveyor_connectors.shared.sql.dialect import Backend, Session
 from conveyor_connectors.shared.sql.reading.plan import Place, Plan
 from conveyor_connectors.shared.sql.reading.records import Records
-from conveyor_connectors.shared.sql.settings import SqlSource
+from conveyor_connectors.shared.sql.settings import SourceSettings
 from conveyor_connectors.stage import Stage
 from conveyor_sdk import CodecError, Reject, Source, source
 from conveyor_sdk.positions.position import OpaquePositions
@@ -35,12 +35,14 @@ class Page(NamedTuple):
     is_full: bool
 
 
-def build_source(config: SqlSource, stage: Stage) -> Source:
+def build_source(
+    config: SourceSettings, stage: Stage, backend: Callable[[Stage], Backend]
+) -> Source:
     """Return the service of a SQL source."""
 
     @source(name=stage.service, bounded=config.interval_ms is None)
     async def read(resume: Any) -> AsyncIterator[object]:
-        poller = Poller(config, config.backend(stage), resume)
+        poller = Poller(config, backend(stage), resume)
         try:
             while True:
                 async for item in poller.poll():
@@ -57,7 +59,7 @@ def build_source(config: SqlSource, stage: Stage) -> Source:
 class Poller:
     """Reads for one open partition. Each query is a short transaction in the poller's thread."""
 
-    def __init__(self, config: SqlSource, backend: Backend, resume: Any) -> None:
+    def __init__(self, config: SourceSettings, backend: Backend, resume: Any) -> None:
         is_known = isinstance(resume, list | tuple) and len(resume) > 1 and resume[0] == FORMAT
         if resume is not None and not is_known:
             raise Reject(f"the position {resume!r:.100} is not one of this source; {_SEEK}")

@@ -14,7 +14,7 @@ from conveyor_connectors.shared.sql.schema import (
     shortened,
     spelling,
 )
-from conveyor_connectors.shared.sql.settings import SqlSink
+from conveyor_connectors.shared.sql.settings import SinkSettings
 from conveyor_connectors.shared.sql.writing import changes
 from conveyor_connectors.shared.sql.writing.arrays import plain_rows, portable_type
 from conveyor_connectors.shared.sql.writing.change_runs import Run, runs_of
@@ -30,7 +30,7 @@ from conveyor_sdk.handlers.tabular.batches import Batch
 class Applier:
     """Applies the batches of one stage."""
 
-    def __init__(self, config: SqlSink) -> None:
+    def __init__(self, config: SinkSettings) -> None:
         self._config = config
 
     def write(self, session: Session, batch: Batch) -> None:
@@ -42,7 +42,7 @@ class Applier:
             with located(config, rows), session.outcomes():
                 _Copy(config, session, run, rows).apply(histories.of(config, run))
 
-    def _config_for(self, source: SourceTable) -> SqlSink:
+    def _config_for(self, source: SourceTable) -> SinkSettings:
         config, name = self._config, f"{source.schema}.{source.name}"
         table = config.table_for(source.schema, source.name)
         if not (keys := config.keys or source.key):
@@ -66,7 +66,7 @@ def _alters_values(column: Column, portable: str, native: str) -> bool:
 class _Copy:
     """Applies one run to its table."""
 
-    def __init__(self, config: SqlSink, session: Session, run: Run, rows: Rows) -> None:
+    def __init__(self, config: SinkSettings, session: Session, run: Run, rows: Rows) -> None:
         self._config, self._session, self._run, self._rows = config, session, run, rows
         self._native = run.source.native if run.source.dialect == session.dialect else {}
 

@@ -7,7 +7,7 @@ from contextlib import closing
 from conveyor_connectors.connector import Finding
 from conveyor_connectors.shared.sql.dialect import Backend
 from conveyor_connectors.shared.sql.local_files import FileBackend
-from conveyor_connectors.shared.sql.settings import SqlSink
+from conveyor_connectors.shared.sql.settings import SinkSettings
 from conveyor_connectors.shared.sql.writing.writer import table_problem
 
 _PRIVILEGES = {
@@ -18,7 +18,7 @@ _PRIVILEGES = {
 }
 
 
-def check_sink(config: SqlSink, backend: Backend) -> list[Finding]:
+def check_sink(config: SinkSettings, backend: Backend) -> list[Finding]:
     """Check a sink without changing anything."""
     if config.mode != "changes":
         return _check_table(config, backend)
@@ -37,7 +37,7 @@ def check_sink(config: SqlSink, backend: Backend) -> list[Finding]:
     ]
 
 
-def _check_table(config: SqlSink, backend: Backend) -> list[Finding]:
+def _check_table(config: SinkSettings, backend: Backend) -> list[Finding]:
     subject, evolves = f"table {config.table}", config.schema_ == "evolve"
     created = Finding(subject, "ok", "the sink will create it")
     if not isinstance(backend, FileBackend):

@@ -13,7 +13,7 @@ from conveyor_connectors.shared.batch_sinks import header_values
 from conveyor_connectors.shared.change_records import OMITTED, OPERATION, REDRIVEN, SourceTable
 from conveyor_connectors.shared.sql.dialect import Session
 from conveyor_connectors.shared.sql.schema import Table
-from conveyor_connectors.shared.sql.settings import SqlSink
+from conveyor_connectors.shared.sql.settings import SinkSettings
 from conveyor_connectors.shared.sql.writing.arrays import plain_rows
 from conveyor_connectors.shared.sql.writing.change_runs import Run
 from conveyor_connectors.shared.sql.writing.fitting import Fitting
@@ -35,7 +35,7 @@ class Histories:
         self._tables: dict[str, Table] = {}
         self._headers: dict[str, Sequence[str]] = {}
 
-    def of(self, config: SqlSink, run: Run) -> History:
+    def of(self, config: SinkSettings, run: Run) -> History:
         """Return the history of a run's copy, which is stored in the copy's schema."""
         name = beside(config.table, TABLE)
         if name not in self._tables:
@@ -66,7 +66,7 @@ class History:
         self,
         session: Session,
         table: Table,
-        config: SqlSink,
+        config: SinkSettings,
         run: Run,
         marked: tuple[dict[int, str], dict[int, str]],
     ) -> None:

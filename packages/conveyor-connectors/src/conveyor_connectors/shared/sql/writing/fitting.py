@@ -12,7 +12,7 @@ import pyarrow.compute as pc
 
 from conveyor_connectors.shared.sql.dialect import Columns, Session, Values
 from conveyor_connectors.shared.sql.schema import Column, Table, column_of, shortened, spelling
-from conveyor_connectors.shared.sql.settings import SqlSink
+from conveyor_connectors.shared.sql.settings import SinkSettings
 from conveyor_connectors.shared.sql.writing.arrays import fitted, listed
 from conveyor_connectors.shared.sql.writing.rows import Rows
 from conveyor_connectors.shared.sql.writing.values import converted
@@ -31,7 +31,9 @@ class Fitting:
         faults: By index, why a row cannot be written.
     """
 
-    def __init__(self, config: SqlSink, session: Session, table: Table | None, rows: Rows) -> None:
+    def __init__(
+        self, config: SinkSettings, session: Session, table: Table | None, rows: Rows
+    ) -> None:
         self._config, self._session, self._rows = config, session, rows
         self._known = dict(table.columns) if table else {}
         self.faults = dict(rows.faults)
@@ -133,7 +135,7 @@ class Fitting:
             self.faults.setdefault(index, why)
 
 
-def key_columns(config: SqlSink, session: Session, table: Table | None) -> list[str]:
+def key_columns(config: SinkSettings, session: Session, table: Table | None) -> list[str]:
     """Return the key as the table spells it."""
     names = [shortened(one, session.name_bytes_max) for one in config.keys]
     return [spelling(one, table.columns if table else ()) or one for one in names]

@@ -10,7 +10,7 @@ import numpy as np
 from conveyor_connectors.shared.batch_sinks import batch_sink, header_values, json_records
 from conveyor_connectors.shared.change_records import OPERATION
 from conveyor_connectors.shared.sql.dialect import Backend
-from conveyor_connectors.shared.sql.settings import SqlSink
+from conveyor_connectors.shared.sql.settings import SinkSettings
 from conveyor_connectors.shared.sql.writing.applier import Applier
 from conveyor_connectors.shared.sql.writing.rows import Rows, is_tombstone, json_rows, table_rows
 from conveyor_connectors.shared.sql.writing.versioned_upserts import HEADER
@@ -20,7 +20,7 @@ from conveyor_sdk import Busy, Sink
 from conveyor_sdk.handlers.tabular.batches import Batch
 
 
-def build_sink(config: SqlSink, backend: Backend, stage: Stage) -> Sink:
+def build_sink(config: SinkSettings, backend: Backend, stage: Stage) -> Sink:
     """Return the service of a SQL sink."""
     database, applier = backend.destination(), Applier(config)
 

@@ -14,7 +14,7 @@ from conveyor_connectors.shared.sql.schema import (
     Table,
     spelling,
 )
-from conveyor_connectors.shared.sql.settings import SqlSink
+from conveyor_connectors.shared.sql.settings import SinkSettings
 from conveyor_connectors.shared.sql.writing import changes
 from conveyor_connectors.shared.sql.writing.arrays import listed
 from conveyor_connectors.shared.sql.writing.fitting import Fitting, key_columns, shown
@@ -27,7 +27,7 @@ ROUNDS = 3
 """Another writer may create the table first, so that columns must be added in a second round."""
 
 
-def write_rows(config: SqlSink, session: Session, rows: Rows, *, is_table: bool) -> None:
+def write_rows(config: SinkSettings, session: Session, rows: Rows, *, is_table: bool) -> None:
     """Write all rows, or raise an outcome, after which the caller rolls back.
 
     Raises:
@@ -40,7 +40,7 @@ def write_rows(config: SqlSink, session: Session, rows: Rows, *, is_table: bool)
 
 
 @contextmanager
-def located(config: SqlSink, rows: Rows) -> Iterator[None]:
+def located(config: SinkSettings, rows: Rows) -> Iterator[None]:
     """Add the table, and the key of a single row, to the reason of a `Reject`."""
     try:
         yield
@@ -51,7 +51,7 @@ def located(config: SqlSink, rows: Rows) -> Iterator[None]:
         raise Reject(f"{place}: {error.reason}") from None
 
 
-def table_problem(config: SqlSink, session: Session, table: Table | None) -> Finding | None:
+def table_problem(config: SinkSettings, session: Session, table: Table | None) -> Finding | None:
     """Return why no row can be written to a table."""
     subject = f"table {config.table}"
     if table is None:
@@ -79,7 +79,7 @@ def table_problem(config: SqlSink, session: Session, table: Table | None) -> Fin
     return None
 
 
-def usable_table(config: SqlSink, session: Session) -> Table | None:
+def usable_table(config: SinkSettings, session: Session) -> Table | None:
     """Return the table, or None if the sink must create it. A `table_problem` is `Busy`."""
     table = session.describe(config.table)
     if problem := table_problem(config, session, table):
@@ -87,7 +87,7 @@ def usable_table(config: SqlSink, session: Session) -> Table | None:
     return table
 
 
-def _write(config: SqlSink, session: Session, rows: Rows, *, is_table: bool) -> None:
+def _write(config: SinkSettings, session: Session, rows: Rows, *, is_table: bool) -> None:
     for _ in range(ROUNDS):
         table = usable_table(config, session)
         only_deletes = len(rows.deletes) == rows.count and not rows.faults
@@ -115,7 +115,9 @@ def _write(config: SqlSink, session: Session, rows: Rows, *, is_table: bool) -> 
     )
 
 
-def _apply(config: SqlSink, session: Session, table: Table, fitting: Fitting, rows: Rows) -> None:
+def _apply(
+    config: SinkSettings, session: Session, table: Table, fitting: Fitting, rows: Rows
+) -> None:
     columns, shapes, keys = fitting.columns, fitting.shapes, fitting.keys
     if config.mode == "append":
         for group in changes.inserts(table, columns, shapes, range(rows.count)):
@@ -134,7 +136,7 @@ def _apply(config: SqlSink, session: Session, table: Table, fitting: Fitting, ro
                 session.merge(table, group, keys, update=True)
 
 
-def place_of(config: SqlSink, rows: Rows, index: int) -> str:
+def place_of(config: SinkSettings, rows: Rows, index: int) -> str:
     """Name the table, and a row's key if it has one."""
     fields = filter(None, (spelling(name, rows.fields) for name in config.keys))
     values = {name: listed(rows.fields[name][index : index + 1])[0] for name in fields}
