@@ -1,10 +1,15 @@
+import importlib
 import os
+import pkgutil
+import re
 import subprocess
 import sys
 
+import click
 import pytest
 from click.testing import CliRunner
 
+from conveyor_cli import commands
 from conveyor_cli.commands.get import get
 from conveyor_cli.main import COMMANDS, cli
 from conveyor_cli.processes import program
@@ -32,6 +37,23 @@ def test_the_groups_help_names_commands_and_exit_codes() -> None:
     assert code == 0
     for word in (*COMMANDS, "Get started:", "Exit codes:", "CONVEYOR_ENDPOINT"):
         assert word in output
+
+
+def test_the_help_lists_every_command_in_exactly_one_section() -> None:
+    """The commands are taken from their modules, so one that is in no section fails the test."""
+    defined = {
+        value
+        for module in pkgutil.iter_modules(commands.__path__, f"{commands.__name__}.")
+        for value in vars(importlib.import_module(module.name)).values()
+        if isinstance(value, click.Command)
+    }
+    nested = {inner for one in defined for inner in getattr(one, "commands", {}).values()}
+    listing = invoke("--help")[1].partition("Show this message and exit.")[2]
+    listing = listing.partition("Get started:")[0]
+    titles = re.findall(r"^(\w+):$", listing, re.MULTILINE)
+    assert titles == ["Build", "Run", "Observe", "Repair", "Secure", "Administer"]
+    listed = re.findall(r"^  (\S+)", listing, re.MULTILINE)
+    assert sorted(listed) == sorted(str(one.name) for one in defined - nested)
 
 
 def test_the_version_is_the_distributions() -> None:
