@@ -36,7 +36,7 @@ class Transport:
         self.writing = False
         self.written.append(message)
 
-    async def abort(self, code, text):
+    async def abort(self, code, text, trailers):
         assert not self.writing, "ended while a write was in progress"
         self.status = (code.name, text)
         raise RuntimeError("aborted")

@@ -25,6 +25,7 @@ from conveyor_sdk._runtime.sources.stream_writer import StreamWriter
 from conveyor_sdk._runtime.streams.stream_calls import StreamedCall
 from conveyor_sdk._runtime.workers import Workers
 from conveyor_sdk.carrier import LINEAGE_BYTES
+from conveyor_sdk.carrier.errors import ERROR_CODE, UNKNOWN_SERVICE
 from conveyor_sdk.context import context_of
 from conveyor_sdk.destinations.database_name import NOT_REACHED
 from conveyor_sdk.errors import Busy
@@ -77,10 +78,11 @@ T = TypeVar("T")
 class Refusal(Exception):  # noqa: N818 - a response to the caller
     """Ends a call with a gRPC status, which is sent once no write is in progress."""
 
-    def __init__(self, code: grpc.StatusCode, text: str) -> None:
+    def __init__(self, code: grpc.StatusCode, text: str, error_code: str = "") -> None:
         super().__init__(text)
         self.code = code
         self.text = text
+        self.trailers = ((ERROR_CODE, error_code),) if error_code else ()
 
 
 class Handlers:
@@ -106,12 +108,13 @@ class Handlers:
         if not call.service and len(services) == 1:
             return services[0]
         names = ", ".join(service.name for service in services)
-        # Sidecars, including released ones, match "there is no ". Without it they blame the
-        # records and dead-letter them, instead of waiting for the right service.
+        # Sidecars before 0.4.0 ignore the error code, and dead-letter the records unless the text
+        # contains "there is no ".
         raise Refusal(
             grpc.StatusCode.UNIMPLEMENTED,
             f"there is no {kind.__name__.lower()} {call.service!r} in this process; "
             f"it has: {names}",
+            UNKNOWN_SERVICE,
         )
 
     async def answer(
@@ -450,7 +453,7 @@ async def _ending(serving: Awaitable[T], context: ServicerContext) -> T:
     try:
         return await serving
     except Refusal as refusal:
-        await context.abort(refusal.code, refusal.text)
+        await context.abort(refusal.code, refusal.text, refusal.trailers)
         raise
 
 

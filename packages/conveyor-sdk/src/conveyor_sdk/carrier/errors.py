@@ -1,6 +1,11 @@
-"""Errors for malformed frames, messages and streams."""
+"""Errors for malformed frames, messages and streams, and the error codes of calls."""
 
 from __future__ import annotations
+
+ERROR_CODE = "conveyor-error-code"
+"""The gRPC trailer that gives the cause of a status, if the status code has several causes."""
+UNKNOWN_SERVICE = "unknown-service"
+"""The error code of `UNIMPLEMENTED` from a process that has no service with the call's name."""
 
 
 class MalformedFrame(ValueError):  # noqa: N818 - named for the data

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from conveyor_sdk.wire import frame_pb2 as conveyor__sdk_dot_wire_dot_frame__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1f\x63onveyor_sdk/wire/carrier.proto\x12\x13\x63onveyor.service.v1\x1a\x1d\x63onveyor_sdk/wire/frame.proto\"{\n\x0cIntroduction\x12\x0f\n\x07purpose\x18\x01 \x01(\t\x12\x0e\n\x06ticket\x18\x02 \x01(\t\x12\x0f\n\x07\x63luster\x18\x03 \x01(\t\x12\x0f\n\x07session\x18\x04 \x01(\t\x12\x19\n\x11message_bytes_max\x18\x05 \x01(\r\x12\r\n\x05token\x18\x06 \x01(\t\"\xfe\x01\n\x08\x45xchange\x12\x0c\n\x04\x63\x61ll\x18\x01 \x01(\x04\x12\x0e\n\x06method\x18\x02 \x01(\t\x12\x13\n\x0btraceparent\x18\x03 \x01(\t\x12(\n\x05index\x18\x04 \x01(\x0b\x32\x19.conveyor.service.v1.Data\x12\x0b\n\x03\x65nd\x18\x05 \x01(\x08\x12\x0e\n\x06status\x18\x06 \x01(\r\x12\x0f\n\x07\x64\x65tails\x18\x07 \x01(\t\x12\x12\n\nrecords_at\x18\x08 \x01(\r\x12\x0f\n\x07lengths\x18\t \x01(\x0c\x12\r\n\x05heard\x18\n \x03(\x04\x12\x33\n\nresumption\x18\x0b \x01(\x0b\x32\x1f.conveyor.service.v1.Resumption\"\x1b\n\nResumption\x12\r\n\x05\x63\x61lls\x18\x01 \x03(\x04\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1f\x63onveyor_sdk/wire/carrier.proto\x12\x13\x63onveyor.service.v1\x1a\x1d\x63onveyor_sdk/wire/frame.proto\"{\n\x0cIntroduction\x12\x0f\n\x07purpose\x18\x01 \x01(\t\x12\x0e\n\x06ticket\x18\x02 \x01(\t\x12\x0f\n\x07\x63luster\x18\x03 \x01(\t\x12\x0f\n\x07session\x18\x04 \x01(\t\x12\x19\n\x11message_bytes_max\x18\x05 \x01(\r\x12\r\n\x05token\x18\x06 \x01(\t\"\x92\x02\n\x08\x45xchange\x12\x0c\n\x04\x63\x61ll\x18\x01 \x01(\x04\x12\x0e\n\x06method\x18\x02 \x01(\t\x12\x13\n\x0btraceparent\x18\x03 \x01(\t\x12(\n\x05index\x18\x04 \x01(\x0b\x32\x19.conveyor.service.v1.Data\x12\x0b\n\x03\x65nd\x18\x05 \x01(\x08\x12\x0e\n\x06status\x18\x06 \x01(\r\x12\x0f\n\x07\x64\x65tails\x18\x07 \x01(\t\x12\x12\n\nrecords_at\x18\x08 \x01(\r\x12\x0f\n\x07lengths\x18\t \x01(\x0c\x12\r\n\x05heard\x18\n \x03(\x04\x12\x33\n\nresumption\x18\x0b \x01(\x0b\x32\x1f.conveyor.service.v1.Resumption\x12\x12\n\nerror_code\x18\x0c \x01(\t\"\x1b\n\nResumption\x12\r\n\x05\x63\x61lls\x18\x01 \x03(\x04\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -35,7 +35,7 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_INTRODUCTION']._serialized_start=87
   _globals['_INTRODUCTION']._serialized_end=210
   _globals['_EXCHANGE']._serialized_start=213
-  _globals['_EXCHANGE']._serialized_end=467
-  _globals['_RESUMPTION']._serialized_start=469
-  _globals['_RESUMPTION']._serialized_end=496
+  _globals['_EXCHANGE']._serialized_end=487
+  _globals['_RESUMPTION']._serialized_start=489
+  _globals['_RESUMPTION']._serialized_end=516
 # @@protoc_insertion_point(module_scope)

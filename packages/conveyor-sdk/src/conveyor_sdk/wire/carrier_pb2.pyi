@@ -89,6 +89,7 @@ class Exchange(_message.Message):
     LENGTHS_FIELD_NUMBER: _builtins.int
     HEARD_FIELD_NUMBER: _builtins.int
     RESUMPTION_FIELD_NUMBER: _builtins.int
+    ERROR_CODE_FIELD_NUMBER: _builtins.int
     call: _builtins.int
     """The call's number on this connection, assigned by the sidecar."""
     method: _builtins.str
@@ -107,6 +108,8 @@ class Exchange(_message.Message):
     them. A source sends each batch as a bare SourceBatch.
     """
     lengths: _builtins.bytes
+    error_code: _builtins.str
+    """With `status`: what the trailer `conveyor-error-code` contains in gRPC."""
     @_builtins.property
     def index(self) -> _frame_pb2.Data:
         """With `method`: a frame without a body, from which the service derives the record IDs."""
@@ -136,10 +139,11 @@ class Exchange(_message.Message):
         lengths: _builtins.bytes = ...,
         heard: _abc.Iterable[_builtins.int] | None = ...,
         resumption: Global___Resumption | None = ...,
+        error_code: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["index", b"index", "resumption", b"resumption"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["call", b"call", "details", b"details", "end", b"end", "heard", b"heard", "index", b"index", "lengths", b"lengths", "method", b"method", "records_at", b"records_at", "resumption", b"resumption", "status", b"status", "traceparent", b"traceparent"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["call", b"call", "details", b"details", "end", b"end", "error_code", b"error_code", "heard", b"heard", "index", b"index", "lengths", b"lengths", "method", b"method", "records_at", b"records_at", "resumption", b"resumption", "status", b"status", "traceparent", b"traceparent"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -138,3 +138,14 @@ def test_how_servers_say_that_they_lack_a_method(details: str) -> None:
     assert may_lack_method(Status(CODES.UNIMPLEMENTED, details))
     assert not may_lack_method(Status(CODES.UNKNOWN, details))
     assert not may_lack_method(Status(CODES.UNIMPLEMENTED, "no prices in this currency"))
+
+
+@pytest.mark.parametrize(("error_code", "missing"), [("unknown-service", True), ("other", False)])
+def test_the_error_code_marks_an_unknown_service_with_any_text(
+    error_code: str, missing: bool
+) -> None:
+    trailers = grpc.aio.Metadata(("conveyor-error-code", error_code))
+    error = grpc.aio.AioRpcError(
+        CODES.UNIMPLEMENTED, grpc.aio.Metadata(), trailers, "ask elsewhere"
+    )
+    assert may_lack_method(Status.of(error)) is missing

@@ -52,6 +52,7 @@ async def test_an_unknown_service_of_the_sdk_is_a_missing_method(module) -> None
             await channel.stream_stream(path)(iter([request]), timeout=30).read()
         status = Status.of(rejected.value)
         assert "'absent'" in status.details
+        assert status.error_code == "unknown-service"
         assert await lacks_method(channel, path, request, status, stream=method.client_streaming)
-    # Released sidecars match this text, so it cannot change together with the sidecar's pattern.
+    # Sidecars before 0.4.0 match this text.
     assert status.details.startswith("there is no ")

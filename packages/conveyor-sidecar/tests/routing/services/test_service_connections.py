@@ -16,6 +16,7 @@ from conveyor_sdk.carrier import StreamLimits
 from conveyor_sdk.carrier.exchange import PROCESS_METHOD
 from conveyor_sdk.wire import info_pb2, record_pb2, transform_pb2
 from conveyor_sidecar.routing import ClientPool
+from conveyor_sidecar.routing.services.call_failures import Status
 from conveyor_sidecar.routing.services.service_connection import ConnectionLost
 from conveyor_sidecar.routing.services.service_connections import ServiceConnections
 
@@ -57,6 +58,17 @@ async def test_one_request_is_asked_over_a_line(lines: ServiceConnections) -> No
             with pytest.raises(grpc.aio.AioRpcError) as caught:
                 await line.ask(method, request.SerializeToString(), patience_s)
             assert caught.value.code() is grpc.StatusCode[code]
+
+
+@pytest.mark.asyncio
+async def test_the_stream_transport_carries_the_error_code(lines: ServiceConnections) -> None:
+    async with Server([patient], drain=0) as server:
+        endpoint = f"127.0.0.1:{server.port}"
+        await lines.open(endpoint)
+        request = transform_pb2.TransformRequest(call=record_pb2.Call(service="absent"))
+        with pytest.raises(grpc.aio.AioRpcError) as caught:
+            await lines.line(endpoint).ask(PROCESS_METHOD, request.SerializeToString(), 30)
+    assert Status.of(caught.value).error_code == "unknown-service"
 
 
 @pytest.mark.asyncio

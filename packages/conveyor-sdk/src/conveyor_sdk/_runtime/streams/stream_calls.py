@@ -9,11 +9,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
+from collections.abc import Iterable
 from typing import Any, NoReturn, Protocol
 
 import grpc
 
-from conveyor_sdk.carrier.errors import MalformedFrame
+from conveyor_sdk.carrier.errors import ERROR_CODE, MalformedFrame
 from conveyor_sdk.carrier.exchange import exchange_parts, indexed_answer, lineage_of
 from conveyor_sdk.handlers.calls.failures import handler_errors, kind_of
 from conveyor_sdk.wire.carrier_pb2 import Exchange
@@ -39,10 +40,11 @@ class Caller(Protocol):
 class CallEnded(Exception):  # noqa: N818 - internal signal
     """Ends the call with a gRPC status."""
 
-    def __init__(self, code: grpc.StatusCode, details: str) -> None:
+    def __init__(self, code: grpc.StatusCode, details: str, error_code: str = "") -> None:
         super().__init__(details)
         self.code = code
         self.details = details
+        self.error_code = error_code
 
 
 class StreamedCall:
@@ -79,9 +81,11 @@ class StreamedCall:
         self._send(answer if serializer is None else serializer(answer))
         await self._caller.writable()
 
-    async def abort(self, code: grpc.StatusCode, details: str = "") -> NoReturn:
-        """End the call with a status."""
-        raise CallEnded(code, details)
+    async def abort(
+        self, code: grpc.StatusCode, details: str = "", trailers: Iterable[tuple[str, str]] = ()
+    ) -> NoReturn:
+        """End the call with a status. The error code is the only trailer that is sent."""
+        raise CallEnded(code, details, dict(trailers).get(ERROR_CODE, ""))
 
     def __aiter__(self) -> StreamedCall:
         return self
@@ -126,6 +130,7 @@ class StreamedCall:
             await self._handler.stream_stream(self, self)
         except CallEnded as ended:
             end.status, end.details = ended.code.value[0], ended.details
+            end.error_code = ended.error_code
         except MalformedFrame as error:
             end.status, end.details = grpc.StatusCode.INVALID_ARGUMENT.value[0], str(error)
         except handler_errors() as error:

@@ -25,6 +25,7 @@ import grpc
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import DecodeError
 
+from conveyor_sdk.carrier.errors import ERROR_CODE, UNKNOWN_SERVICE
 from conveyor_sidecar.core.events import CallFailureKind
 from conveyor_sidecar.protobuf_fields import fields_of
 
@@ -49,7 +50,8 @@ _OF_A_LIBRARY = re.compile(
 _LEAVING = re.compile(r"shutting down|shutdown|draining", re.I)
 _MISSING = re.compile(
     r"^$|method not found|unknown (service|method)|malformed method name|not implement"
-    r"|is unimplemented|there is no ",
+    r"|is unimplemented"
+    r"|there is no ",  # The SDK before 0.4.0, which sends no error code.
     re.I,
 )
 
@@ -62,16 +64,20 @@ class Status:
         code: The gRPC status code.
         details: The status text.
         retry_after_ms: The retry delay that the service requested, or None.
+        error_code: The value of the trailer `ERROR_CODE`, or empty.
     """
 
     code: grpc.StatusCode
     details: str = ""
     retry_after_ms: int | None = None
+    error_code: str = ""
 
     @classmethod
     def of(cls, error: grpc.aio.AioRpcError) -> Status:
         """Extract the status from a gRPC error."""
-        return cls(error.code(), error.details() or "", _pause_ms(error.trailing_metadata() or ()))
+        trailers = tuple(error.trailing_metadata() or ())
+        error_code = str(dict(trailers).get(ERROR_CODE, ""))
+        return cls(error.code(), error.details() or "", _pause_ms(trailers), error_code)
 
     def __str__(self) -> str:
         name = getattr(self.code, "name", str(self.code))
@@ -121,7 +127,9 @@ def may_be_lost(status: Status) -> bool:
 
 def may_lack_method(status: Status) -> bool:
     """Return whether a server without the method could have returned this status."""
-    return status.code is grpc.StatusCode.UNIMPLEMENTED and bool(_MISSING.search(status.details))
+    return status.code is grpc.StatusCode.UNIMPLEMENTED and (
+        status.error_code == UNKNOWN_SERVICE or bool(_MISSING.search(status.details))
+    )
 
 
 def _pause_ms(trailers: Iterable[tuple[str, str | bytes]]) -> int | None:

@@ -3,7 +3,7 @@
 A handler may return that status for one record, by passing on the status of its own call or
 reaching an unimplemented case. If the server lacks the method, no record can be processed. To tell
 these apart, the method is called again without records. Only a server that lacks it returns
-`UNIMPLEMENTED` again, with a gRPC library's wording.
+`UNIMPLEMENTED` again, with the error code `unknown-service` or a gRPC library's wording.
 """
 
 from __future__ import annotations

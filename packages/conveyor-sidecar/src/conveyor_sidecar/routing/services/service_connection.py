@@ -16,6 +16,7 @@ import grpc
 import grpc.aio
 
 from conveyor_sdk.carrier import MessageStream, new_ticket
+from conveyor_sdk.carrier.errors import ERROR_CODE
 from conveyor_sdk.carrier.exchange import (
     READ_METHOD,
     exchange_parts,
@@ -212,6 +213,6 @@ class ServiceConnection:
 def status_error(head: Exchange, *, lost: bool = False) -> grpc.aio.AioRpcError:
     """Convert a status to a gRPC error. `lost` marks one caused by a closed connection."""
     code = next((c for c in grpc.StatusCode if c.value[0] == head.status), grpc.StatusCode.UNKNOWN)
-    nothing = grpc.aio.Metadata()
+    trailers = grpc.aio.Metadata(*([(ERROR_CODE, head.error_code)] if head.error_code else []))
     kind = ConnectionLost if lost else grpc.aio.AioRpcError
-    return kind(code, nothing, nothing, details=head.details)
+    return kind(code, grpc.aio.Metadata(), trailers, details=head.details)
