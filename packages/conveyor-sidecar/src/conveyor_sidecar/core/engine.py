@@ -154,7 +154,7 @@ class Engine:
             promised_records=budget.promised_records,
             promised_bytes=budget.promised_bytes,
             calls=sum([runner.calls.open for runner in self._runners.values()]),
-            waiting_records=sum([runner.calls.rows for runner in self._runners.values()]),
+            waiting_records=sum([runner.calls.held.rows for runner in self._runners.values()]),
             uncommitted=sum([part.uncommitted for part in self._parts()]),
             dead_letters_pending=len(self._letters),
             lanes=self._links.statistics(),
@@ -179,7 +179,7 @@ class Engine:
             names = part.journal.names
             held = [*part.out_edges.held(), *self._letters.held(part.key)]
             if isinstance(part, Runner):
-                held += [(state, "", ids_of(frame)) for state, frame in part.calls.held()]
+                held += [(state, "", ids_of(frame)) for state, frame in part.calls.held.by_state()]
             elif names.stage == query.source and (one := part.partitions.get(query.partition)):
                 found.reader = ReaderPosition(
                     one.term, one.origin.term, one.low_ordinal, one.next_ordinal, one.stable_offsets

@@ -73,10 +73,10 @@ class StageLimits:
         for key, users in self._users.items():
             share = self._shares[key]
             share.keep_ms = max(
-                throttle.keep_ms(bool(one.calls.open and one.calls.queued))
+                throttle.keep_ms(bool(one.calls.open and one.calls.held.queued))
                 for throttle, one in users.items()
             )
-            found.append(share.usage(sum(one.calls.queued for one in users.values()), now_ms))
+            found.append(share.usage(sum(one.calls.held.queued for one in users.values()), now_ms))
         return found
 
     def granted(self, event: SharesGranted) -> None:

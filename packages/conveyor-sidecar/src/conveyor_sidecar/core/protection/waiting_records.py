@@ -16,7 +16,7 @@ def is_untried(tracked: TrackedFrame) -> bool:
 
 
 class WaitingRecords:
-    """A view of the two queues of `calls.Calls`.
+    """A view of two queues of `held_records.HeldRecords`.
 
     Args:
         queue: The records that wait for their first call here, or for their key.

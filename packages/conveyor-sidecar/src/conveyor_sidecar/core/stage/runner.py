@@ -99,6 +99,7 @@ class Runner:
         self.journal = StageJournal(context.journal, pipeline, instance.stage)
         self.incoming_lanes = IncomingLanes(context, self)
         self.nacks = Nacks(context, self)
+        self.meter: CanaryMeter | None = None
         self.calls = Calls(context, letters, self)
         self.out_edges = OutEdges(context, carrier, letters, self)
         self.end_of_input = EndOfInput(context, commits, self)
@@ -112,7 +113,9 @@ class Runner:
     @property
     def empty(self) -> bool:
         """Whether the instance holds no records and has no call for marks in flight."""
-        has_records = self.incoming_lanes.records or not (self.calls.empty and self.out_edges.empty)
+        has_records = self.incoming_lanes.records or not (
+            self.calls.held.empty and self.out_edges.empty
+        )
         return not has_records and not self.marks.is_busy
 
     @property
@@ -140,7 +143,7 @@ class Runner:
 
     @property
     def watermark_us(self) -> int | None:
-        """See `calls.CallOwner`. After the end of input, every record is late."""
+        """See `held_records.CallOwner`. After the end of input, every record is late."""
         if self.end_of_input.is_over:
             return HIGHEST_WATERMARK_US
         return self._context.watermarks.get(self.key)
@@ -164,24 +167,22 @@ class Runner:
         ticks = self.ticks.custody
         found.add(OpenRecords(ticks.records, ticks.bytes, ticks.since_ms, self.ticks.uncommitted))
         self.calls.account_busy_time()
-        found.in_hand = self.calls.rows
-        found.put_off, found.calls = self.calls.put_off, self.calls.open
-        found.call_since_ms = self.calls.since_ms
-        found.stalled_since_ms = self.calls.stalled_since_ms
+        found.in_hand = self.calls.held.rows
+        found.put_off, found.calls = self.calls.retries.put_off, self.calls.open
+        found.call_since_ms = self.calls.held.since_ms
+        found.stalled_since_ms = self.calls.held.stalled_since_ms
         found.refused = self._letters.refused(self.key)
         found.policies += self.out_edges.policy_reports()
-        found.policies += self.calls.breaker.reports(self.calls.rows)
-        if self.calls.retry_budget is not None:
-            found.policies.append(self.calls.retry_budget.report())
+        found.policies += self.calls.retries.breaker.reports(self.calls.held.rows)
+        if self.calls.retries.retry_budget is not None:
+            found.policies.append(self.calls.retries.retry_budget.report())
         found.deserted = int(self.service is None and found.records > 0)
         if self.service is not None and self.calls.holds_tables_for(self.service):
             found.problem = WAITS_FOR_TABLES
         if self.calls.throttle is not None:
             found.policies.extend(self.calls.throttle.reports())
-        if self.calls.meter is not None:
-            found.policies.append(
-                self.calls.meter.report(found.stalled_since_ms, self._context.now_ms)
-            )
+        if self.meter is not None:
+            found.policies.append(self.meter.report(found.stalled_since_ms, self._context.now_ms))
         found.released = [str(self.key.number)] if self._released else []
         return found
 
@@ -196,16 +197,16 @@ class Runner:
         self.is_canary = instance.canary or (self.is_canary and is_ending)
         role = self.stage.trial, self.is_canary
         if not self.stage.trial or (self.is_canary and instance.leaving):
-            self.calls.meter = None
-        elif self.calls.meter is None or self.calls.meter.role != role:
-            self.calls.meter = CanaryMeter(self._counters, *role)
+            self.meter = None
+        elif self.meter is None or self.meter.role != role:
+            self.meter = CanaryMeter(self._counters, *role)
         # A released instance may be removed at any moment, even if all the others are now leaving
         # too.
         self.leaves = pipeline.gives_up(instance) or (instance.leaving and self._released)
         self.out_edges.update(pipeline)
-        self.calls.breaker.update(None if self.is_canary else self.stage.breaker, peers)
-        self.calls.retry_budget = updated_budget(
-            self._context, self.calls.retry_budget, self.stage.retry_budget
+        self.calls.retries.breaker.update(None if self.is_canary else self.stage.breaker, peers)
+        self.calls.retries.retry_budget = updated_budget(
+            self._context, self.calls.retries.retry_budget, self.stage.retry_budget
         )
         self.incoming_lanes.update(pipeline)
         self.ticks.update(pipeline)
@@ -311,8 +312,8 @@ class Runner:
             untouched.clear()
         again = untouched
         problem = failures_problem(count, failures) or rows_problem(tracked.frame, failures)
-        if not problem and (failures or self.calls.breaker.is_watching):
-            failures = self.calls.breaker.review(tracked, failures)
+        if not problem and (failures or self.calls.retries.breaker.is_watching):
+            failures = self.calls.retries.breaker.review(tracked, failures)
         if not problem and failures and tracked.frame.key_hashes_column:
             last_attempt = tracked.attempt >= self.stage.retry.attempts
             # Every record that a canary fails is delivered again, like a busy one.
@@ -341,9 +342,9 @@ class Runner:
             if (part := _part(tracked, again, failures)) is not None:
                 part.release()
         if failures:
-            self.calls.failed_records(tracked, failures)
+            self.calls.failures.failed_records(tracked, failures)
         if again:
-            self.calls.deliver_next(
+            self.calls.failures.deliver_next(
                 tracked, sorted(again), tracked.frame.rows_at(again - untouched)
             )
         self._worked_off(tracked, count - len(again))
@@ -372,8 +373,8 @@ class Runner:
         if problem:
             self._broke_contract(tracked, problem)
         else:
-            if self.calls.breaker.is_watching:
-                self.calls.breaker.review(tracked, ())
+            if self.calls.retries.breaker.is_watching:
+                self.calls.retries.breaker.review(tracked, ())
             self._worked_off(tracked, count)
 
     def _broke_contract(self, tracked: TrackedFrame, problem: str) -> None:
@@ -385,13 +386,15 @@ class Runner:
             reason=problem,
         )
         reason = f"the service violated the contract: {problem}"
-        self.calls.failed(tracked, CallFailureKind.GARBAGE, reason, "", 0)
+        self.calls.failures.failed(tracked, CallFailureKind.GARBAGE, reason, "", 0)
 
     def failed(self, event: CallFailed) -> None:
         """Handle a call that has no usable response."""
         tracked = self.calls.take(event.call_id, event.kind)
         if tracked is not None:
-            self.calls.failed(tracked, event.kind, event.reason, event.detail, event.retry_after_ms)
+            self.calls.failures.failed(
+                tracked, event.kind, event.reason, event.detail, event.retry_after_ms
+            )
 
     def only_output(self, event: CallFinished) -> Frame | None:
         """Predict the frame for a transform's single output of one record; None if uncertain."""
@@ -443,7 +446,7 @@ class Runner:
             self._names_upstream = True
             self.calls.requeue(_with_sender)  # These arrived before the service was known.
         is_ending = self.end_of_input.is_over or not self.end_of_input.rests
-        self.ticks.settle(is_busy=self.calls.records > 0, is_ending=is_ending)
+        self.ticks.settle(is_busy=self.calls.held.records > 0, is_ending=is_ending)
         if self.ticks.are_delivered:
             self.end_of_input.settle()
         self.out_edges.pump()
@@ -552,7 +555,7 @@ class Runner:
         for ack in tracked.acks:
             if isinstance(ack, Receipt):
                 records -= self.incoming_lanes.worked_off(ack, records)
-        self.calls.worked_off(tracked)
+        self.calls.held.worked_off(tracked)
 
 
 def _with_sender(tracked: TrackedFrame) -> Frame:
