@@ -4,7 +4,6 @@ import random
 
 import pytest
 
-from conveyor_cli.dev.backoff import Backoff
 from conveyor_cli.dev.progress import Progress
 from conveyor_cli.dev.reopening import finished_partitions, plan_reopening
 from conveyor_grpc.wire.admin_pb2 import PipelineStatusResponse
@@ -16,13 +15,6 @@ def running() -> PipelineStatusResponse:
     status = PipelineStatusResponse(summary={"enabled": True, "phase": "Running"})
     status.stages.add(stage="in", kind="Source").instances.add()
     return status
-
-
-def test_the_restart_delay_grows_until_a_process_is_stable() -> None:
-    """It has an upper bound."""
-    backoff = Backoff()
-    assert [backoff.delay(1000) for _ in range(8)] == [0.5, 1, 2, 4, 8, 16, 30, 30]
-    assert backoff.delay(1090) == 0.5
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -27,7 +27,6 @@ from typing import TYPE_CHECKING, Self, TypeVar
 
 import grpc
 
-from conveyor_grpc.backoff import backoff_delays
 from conveyor_grpc.errors import (
     BusyError,
     ControlError,
@@ -40,6 +39,7 @@ from conveyor_grpc.errors import (
 )
 from conveyor_grpc.tcp_probe import tcp_probe
 from conveyor_grpc.watched_router import WatchedRouter
+from conveyor_sdk.process.backoff import Backoff
 from conveyor_sdk.process.channels import open_channel
 
 if TYPE_CHECKING:  # Plaintext clients should not have to import `cryptography`.
@@ -486,7 +486,7 @@ class _Route:
         self._channel = channel
         self._hops = 0
         self._failures = 0
-        self._delays = backoff_delays(PAUSE_MIN_S, PAUSE_MAX_S, jitter=0.5)
+        self._backoff = Backoff(PAUSE_MIN_S, PAUSE_MAX_S, jitter=0.5)
         self.address = address
 
     def after(self, error: ControlError) -> float:
@@ -507,7 +507,7 @@ class _Route:
         if elsewhere and isinstance(error, NotLeaderError | UnreachableError):
             return 0.0
         # The routers are busy or holding an election. Jitter keeps clients from retrying in step.
-        return next(self._delays)
+        return self._backoff.delay()
 
 
 _TRANSIENT = (

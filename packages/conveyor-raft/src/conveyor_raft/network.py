@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from conveyor_raft.bootstrap.formation import Answer, Formation, FormationDecision, check_hints
 from conveyor_raft.bootstrap.joining import Joining
@@ -190,7 +190,7 @@ class RaftNetwork:
             if self.joining
             else Formation(own, self.boot, self._listed)
         )
-        pause = _ROUND_SECONDS
+        pauses = _pauses(1.5, _ROUND_SECONDS_MAX)
         loop = asyncio.get_running_loop()
         warn_at, told = loop.time() + _TIMEOUT_SECONDS, logging.NOTSET
         while (verdict := formation.verdict()) is None:
@@ -207,12 +207,11 @@ class RaftNetwork:
             waiting = tuple(formation.waiting_for())
             level = logging.INFO if loop.time() < warn_at else logging.WARNING
             if waiting != self.waiting_for:
-                pause = _ROUND_SECONDS
+                pauses = _pauses(1.5, _ROUND_SECONDS_MAX)
             if waiting != self.waiting_for or level != told:
                 _logger.log(level, "node %s is waiting for %s", own.node_id, "; ".join(waiting))
             self.waiting_for, told = waiting, level
-            await asyncio.sleep(pause)
-            pause = min(pause * 1.5, _ROUND_SECONDS_MAX)
+            await asyncio.sleep(next(pauses))
         self.waiting_for = ()
         self._formation = None
         return verdict
@@ -229,7 +228,7 @@ class RaftNetwork:
             WrongIdentity: Most of the peers belong to another cluster.
         """
         known: dict[str, Answer] = {}
-        pause = _ROUND_SECONDS
+        pauses = _pauses(2, _HINT_SECONDS_MAX)
         while len(known) < len(self._listed) or own.node_id in self._heard:
             unknown = [address for address in self._listed if address not in known]
             answers = await _ask(transport, own, unknown or self.listed)
@@ -239,8 +238,7 @@ class RaftNetwork:
             for answer in found.values():
                 if answer.cluster_id == cluster_id:
                     self.hear(answer.member)
-            await asyncio.sleep(pause)
-            pause = min(pause * 2, _HINT_SECONDS_MAX)
+            await asyncio.sleep(next(pauses))
 
     def check_single(self, members: Sequence[Member]) -> None:
         """Reject configured peers if the stored cluster has only one member."""
@@ -276,6 +274,14 @@ def is_host_and_port(address: str) -> bool:
     host, _, port = address.rpartition(":")
     known = bool(host) and not host.startswith(("http:", "https:"))
     return known and port.isdecimal() and int(port) < 65_536
+
+
+def _pauses(growth: float, longest: float) -> Iterator[float]:
+    """Yield the growing pauses between rounds of polling."""
+    pause = _ROUND_SECONDS
+    while True:
+        yield pause
+        pause = min(pause * growth, longest)
 
 
 async def _ask(

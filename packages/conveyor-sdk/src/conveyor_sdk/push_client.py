@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import random
 import time
 import uuid
 from collections import deque
@@ -24,6 +23,7 @@ from conveyor_sdk.carrier import FRAME_BYTES_TARGET, FRAME_RECORDS_MAX, RECORD_B
 from conveyor_sdk.errors import PushError, Reject, SdkError, both_names
 from conveyor_sdk.handlers.calls.failures import handler_errors, kind_of, too_large
 from conveyor_sdk.handlers.definition import NAME_PATTERN
+from conveyor_sdk.process.backoff import Backoff
 from conveyor_sdk.process.cancellation import cancellations
 from conveyor_sdk.process.channels import open_channel
 from conveyor_sdk.process.forks import own_connection
@@ -225,7 +225,7 @@ class PushClient:
 
     async def _run(self) -> None:
         """Keep a connection open, reconnecting with exponential backoff."""
-        pause = RETRY_MIN_S
+        backoff = Backoff(RETRY_MIN_S, RETRY_MAX_S, jitter=0.25)
         while True:
             self._credit.Clear()
             trouble, address = "the sidecar closed the stream", "an unknown address"
@@ -243,8 +243,9 @@ class PushClient:
             if trouble != self._trouble:
                 _log.warning("cannot push to %s at %s, retrying: %s", self.source, address, trouble)
             self._trouble = trouble
-            pause = RETRY_MIN_S if self._credit.records_limit else min(2 * pause, RETRY_MAX_S)
-            await asyncio.sleep(pause * random.uniform(0.75, 1.25))
+            if self._credit.records_limit:
+                backoff.reset()
+            await asyncio.sleep(backoff.delay())
 
     async def _converse(self, address: str) -> None:
         """Push records over one connection until it ends.

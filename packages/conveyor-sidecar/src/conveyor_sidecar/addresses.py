@@ -21,9 +21,9 @@ import socket
 from collections.abc import Iterable, Sequence
 
 from conveyor_config import SidecarSettings, is_loopback, is_wildcard
-from conveyor_grpc.backoff import backoff_delays
 from conveyor_grpc.clients import SidecarClient
 from conveyor_grpc.errors import ControlError
+from conveyor_sdk.process.backoff import Backoff
 
 logger = logging.getLogger(__name__)
 
@@ -58,7 +58,7 @@ class OwnAddresses:
             return
         if not (self.secured or self._settings.routers_decide):
             return
-        delays, trouble = backoff_delays(_RETRY_MIN_S, _RETRY_MAX_S, jitter=0.5), ""
+        backoff, trouble = Backoff(_RETRY_MIN_S, _RETRY_MAX_S, jitter=0.5), ""
         while True:
             try:
                 host = await address_towards(self._settings.cluster_endpoint)
@@ -77,7 +77,7 @@ class OwnAddresses:
                         error,
                     )
                 trouble = str(error)
-            await asyncio.sleep(next(delays))
+            await asyncio.sleep(backoff.delay())
         if trusted:
             self._network_host = host
         else:

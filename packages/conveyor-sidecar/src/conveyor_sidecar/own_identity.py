@@ -17,7 +17,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import random
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
@@ -42,6 +41,7 @@ from conveyor_grpc.identity.files import IdentityFiles, keep_private, write_whol
 from conveyor_grpc.identity.join_tokens import read_token
 from conveyor_grpc.identity.principals import Principal, Role
 from conveyor_grpc.wire.identity_pb2 import JoinRequest, JoinResponse, RenewResponse
+from conveyor_sdk.process.backoff import Backoff
 from conveyor_sidecar.errors import SidecarError
 from conveyor_sidecar.routing.peers.security import PeerSecurity
 from conveyor_sidecar.worker import worker_id
@@ -179,7 +179,7 @@ async def _answered(ask: Callable[[], Awaitable[Answer]]) -> Answer:
     Raises:
         IdentityError: The routers rejected the request.
     """
-    said, began_s, pause_s = "", time.monotonic(), RETRY_S
+    said, began_s, backoff = "", time.monotonic(), Backoff(RETRY_S, RETRY_MAX_S, jitter=0.5)
     while True:
         try:
             return await ask()
@@ -191,8 +191,7 @@ async def _answered(ask: Callable[[], Awaitable[Answer]]) -> Answer:
             if said != str(error):
                 said = str(error)
                 _log.warning("waiting for a router to issue a certificate: %s", said)
-        await asyncio.sleep(pause_s * random.uniform(0.5, 1.5))
-        pause_s = min(pause_s * 1.5, RETRY_MAX_S)
+        await asyncio.sleep(backoff.delay())
 
 
 async def request_certificate(settings: SidecarSettings, request: JoinRequest) -> JoinResponse:

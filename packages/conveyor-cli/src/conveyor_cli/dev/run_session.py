@@ -12,7 +12,6 @@ from enum import IntEnum
 from pathlib import Path
 from typing import NamedTuple
 
-from conveyor_cli.dev.backoff import Backoff
 from conveyor_cli.dev.local_session import VIEW_S, LocalSession, Ports, Setup
 from conveyor_cli.dev.progress import Progress
 from conveyor_cli.dev.project import near
@@ -37,6 +36,7 @@ from conveyor_operations.identity import sidecar_channel
 from conveyor_operations.pipelines.pausing import enable
 from conveyor_registry.core.changed_ways import keeps_ways
 from conveyor_registry.model import Pipeline
+from conveyor_sdk.process.backoff import Backoff
 from conveyor_sdk.wire.info_pb2 import ServiceDescription
 
 START_S = 120.0
@@ -93,7 +93,7 @@ class RunSession(LocalSession):
         self._progress = {one: Progress(options.stall_timeout) for one in enabled}
         self._earlier: dict[str, PipelineStatusResponse] = {}
         """How the previous run left each pipeline that has yet to be reopened."""
-        self._backoffs: dict[str, Backoff] = defaultdict(Backoff)
+        self._backoffs: dict[str, Backoff] = defaultdict(lambda: Backoff(0.5, 30, stable_s=60))
         self._restarts: dict[str, float] = {}
         self._has_started = False
         self._outcome: Outcome | None = None
@@ -218,7 +218,7 @@ class RunSession(LocalSession):
             await asyncio.sleep(delay)
 
     def _delay(self, name: str, cause: str) -> float:
-        delay = self._backoffs[name].delay(time.monotonic())
+        delay = self._backoffs[name].delay()
         self._screen.say(name, f"{cause}; restarting in {delay:g} s", "red")
         return delay
 

@@ -10,7 +10,6 @@ import asyncio
 import logging
 import os
 import signal
-import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -21,6 +20,7 @@ from conveyor_connectors.host.stages import unavailable
 from conveyor_connectors.host.worker_log import copy_log
 from conveyor_connectors.policy import Policy
 from conveyor_connectors.shared.processes import exit_text
+from conveyor_sdk.process.backoff import Backoff
 from conveyor_sdk.wire.info_pb2 import ServiceDescription
 
 RESTART_MIN_S, RESTART_MAX_S = 0.1, 10.0
@@ -86,11 +86,11 @@ class Supervisor:
         await asyncio.gather(*self._tasks)
 
     async def _keep(self, pipeline: str) -> None:
-        changed, delay_s = self._changed[pipeline], RESTART_MIN_S
+        changed = self._changed[pipeline]
+        backoff = Backoff(RESTART_MIN_S, RESTART_MAX_S, stable_s=HEALTHY_S)
         try:
             while (spec := self._wanted.get(pipeline)) is not None:
                 changed.clear()
-                started_s = time.monotonic()
                 last: deque[str] = deque(maxlen=1)
                 spare, self._spare = self._spare, None
                 try:
@@ -98,15 +98,15 @@ class Supervisor:
                     ending = exit_text(await _run(process, pipeline, spec, changed, last.append))
                 except OSError as error:
                     ending = f"cannot be started: {error}"
-                if changed.is_set() or time.monotonic() - started_s >= HEALTHY_S:
-                    delay_s = RESTART_MIN_S
-                if not changed.is_set():
+                if changed.is_set():
+                    backoff.reset()
+                else:
+                    delay_s = backoff.delay()
                     _log.error("the worker of %s %s; restarting in %g s", pipeline, ending, delay_s)
                     self._crashes[pipeline] = _crash_text(ending, *last)
                     self._crashed()
                     with suppress(TimeoutError):
                         await asyncio.wait_for(changed.wait(), delay_s)
-                    delay_s = min(2 * delay_s, RESTART_MAX_S)
         finally:
             del self._changed[pipeline]
 

@@ -9,6 +9,8 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from typing import Any, TypeVar
 
+from conveyor_sdk.process.backoff import Backoff
+
 T = TypeVar("T")
 
 POLL_S = 0.01
@@ -60,10 +62,9 @@ class Background:
 
 def wait_until(condition: Callable[[], T | None], what: str, timeout: float) -> T:
     """Poll `condition` until it returns a true value, and return that value."""
-    deadline, pause = time.monotonic() + timeout, POLL_S
+    deadline, backoff = time.monotonic() + timeout, Backoff(POLL_S, 20 * POLL_S)
     while not (value := condition()):
         if time.monotonic() > deadline:
             raise AssertionError(f"timed out waiting for {what}")
-        time.sleep(pause)
-        pause = min(1.5 * pause, 20 * POLL_S)
+        time.sleep(backoff.delay())
     return value

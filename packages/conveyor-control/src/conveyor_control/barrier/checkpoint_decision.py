@@ -30,7 +30,6 @@ from enum import StrEnum
 from typing import NamedTuple, TypeVar
 
 from conveyor_control.clock import SYSTEM_CLOCK, Clock
-from conveyor_control.core.backoff import backoff_delays
 from conveyor_control.core.json_object import JsonObject
 from conveyor_control.core.low_water_mark import LowWaterMark
 from conveyor_control.errors import (
@@ -43,6 +42,7 @@ from conveyor_control.errors import (
 from conveyor_control.members import UNASSIGNED, NodeId
 from conveyor_control.store.base import ControlStore
 from conveyor_control.store.numbered import NumberedObjects
+from conveyor_sdk.process.backoff import Backoff
 
 T = TypeVar("T")
 
@@ -228,7 +228,7 @@ class CheckpointDecisionStore:
         """
         changed = self._store.watch(self._cells)
         deadline = self._clock.elapsed() + self._timeout
-        delays = backoff_delays(_PAUSE_SECONDS, _PAUSE_SECONDS_MAX)
+        backoff = Backoff(_PAUSE_SECONDS, _PAUSE_SECONDS_MAX)
         while True:
             if changed is not None:
                 changed.clear()
@@ -239,7 +239,7 @@ class CheckpointDecisionStore:
                 if found is not None:
                     return found
             with suppress(TimeoutError):
-                async with asyncio.timeout(next(delays)):
+                async with asyncio.timeout(backoff.delay()):
                     await (changed or asyncio.Event()).wait()
 
     async def record_committed(self, epoch: int) -> bool:
@@ -444,14 +444,14 @@ class CheckpointDecisionStore:
     async def _ask(self, what: str, call: Callable[[], Awaitable[T]]) -> T:
         """Call the store, retrying with backoff for up to `timeout` seconds."""
         deadline = self._clock.elapsed() + self._timeout
-        delays = backoff_delays(_PAUSE_SECONDS, _PAUSE_SECONDS_MAX)
+        backoff = Backoff(_PAUSE_SECONDS, _PAUSE_SECONDS_MAX)
         while True:
             try:
                 return await call()
             except UnreadableObject as error:
                 raise DecisionError.Json(str(error)) from error
             except (StoreUnavailable, UnknownOutcome) as error:
-                pause = next(delays)
+                pause = backoff.delay()
                 if self._clock.elapsed() + pause > deadline:
                     raise DecisionError.Io(f"cannot {what}; retry later: {error}") from error
             await asyncio.sleep(pause)

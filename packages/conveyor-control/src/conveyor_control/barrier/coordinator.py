@@ -40,7 +40,6 @@ from conveyor_control.barrier.messages import (
     encode_slot,
 )
 from conveyor_control.cluster_server import ClusterServer
-from conveyor_control.core.backoff import backoff_delays
 from conveyor_control.core.barrier_rounds import Heard, HeardRounds, Quorum, Refusal
 from conveyor_control.errors import BarrierRefused, Fenced, StoreError, UnreadableObject
 from conveyor_control.kv.base import ClusterKv
@@ -52,6 +51,7 @@ from conveyor_control.refusals import Refusals
 from conveyor_control.scan.query_handler import QueryHandlerSlot
 from conveyor_control.tls import ClusterTls
 from conveyor_control.watch import Watch
+from conveyor_sdk.process.backoff import Backoff
 
 _ALSO_REFUSED_SECONDS = 0.05
 """How long to wait for further rejections after the first, which is rarely the root cause."""
@@ -399,7 +399,7 @@ class BarrierCoordinator:
 
     async def _ask(self, node: NodeId, said: BarrierAnnouncement) -> BarrierAck | None:
         """Retry Prepare until the node responds. Return None after the capture timeout."""
-        link, delays = self._link, backoff_delays(_PAUSE_SECONDS, _PAUSE_SECONDS_MAX)
+        link, backoff = self._link, Backoff(_PAUSE_SECONDS, _PAUSE_SECONDS_MAX)
         assert link is not None
         with suppress(TimeoutError):
             async with asyncio.timeout(self._limits.capture):
@@ -410,7 +410,7 @@ class BarrierCoordinator:
                         return BarrierAck.to(said, str(error))
                     except ConnectionError as error:
                         _logger.debug("Prepare of epoch %d: %s", said.epoch, error)
-                    await asyncio.sleep(next(delays))
+                    await asyncio.sleep(backoff.delay())
         return None
 
     async def _count_answer(

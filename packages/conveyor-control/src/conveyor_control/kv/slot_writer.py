@@ -9,9 +9,9 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from conveyor_control.core.backoff import backoff_delays
 from conveyor_control.errors import StoreError
 from conveyor_control.kv.base import ClusterKv
+from conveyor_sdk.process.backoff import Backoff
 
 _PAUSE_SECONDS = 0.1
 _PAUSE_SECONDS_MAX = 5.0
@@ -44,7 +44,7 @@ class SlotWriter:
         self._more.set()
 
     async def _run(self) -> None:
-        delays = backoff_delays(_PAUSE_SECONDS, _PAUSE_SECONDS_MAX)
+        backoff = Backoff(_PAUSE_SECONDS, _PAUSE_SECONDS_MAX)
         while True:
             await self._more.wait()
             self._more.clear()
@@ -54,11 +54,11 @@ class SlotWriter:
                 except StoreError as error:
                     _logger.warning("cannot write the slot %s, will retry: %s", key, error)
                     self._more.set()
-                    await asyncio.sleep(next(delays))
+                    await asyncio.sleep(backoff.delay())
                     continue
                 except ValueError:  # The value is invalid, so retrying cannot help.
                     _logger.exception("dropping an invalid value for the slot %s", key)
-                delays = backoff_delays(_PAUSE_SECONDS, _PAUSE_SECONDS_MAX)
+                backoff.reset()
                 if self._texts.get(key) == text:
                     del self._texts[key]
                 else:

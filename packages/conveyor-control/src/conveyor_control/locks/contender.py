@@ -21,6 +21,7 @@ from conveyor_control.leadership.lease_manager import LeaderLeaseConfig, LeaderL
 from conveyor_control.members import NodeId
 from conveyor_control.store.base import ControlStore
 from conveyor_control.store.changes import Changes
+from conveyor_sdk.process.backoff import Backoff
 
 _log = logging.getLogger(__name__)
 
@@ -63,7 +64,7 @@ class Contender(LeaderLeaseManager):
         self._observer = observer
         self._wrote = False
         self._changes: Changes | None = None
-        self._poll_seconds = _POLL_SECONDS_MIN
+        self._backoff = Backoff(_POLL_SECONDS_MIN, _POLL_SECONDS_MAX)
 
     async def acquire(self, *, wait: bool) -> int | None:
         """Return the fencing token. Without `wait`, return None if the lock has a live holder."""
@@ -104,9 +105,8 @@ class Contender(LeaderLeaseManager):
         """Wait for a change of the lease, or poll with exponential back-off."""
         if self._changes is None:
             self._changes = Changes(self._store.store, f"{LEASES}/", _POLL_SECONDS_MAX)
-        await self._changes.wait(self._poll_seconds)
+        await self._changes.wait(self._backoff.delay())
         self._changes.clear()
-        self._poll_seconds = min(2 * self._poll_seconds, _POLL_SECONDS_MAX)
 
     async def renew_until_lost(self) -> None:
         """Renew the lease, and return as soon as it is no longer held with the same token."""

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import AsyncGenerator, Iterable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
@@ -17,6 +16,7 @@ from conveyor_grpc.errors import ControlError, UnreachableError
 from conveyor_grpc.wire import sidecar_pb2 as wire
 from conveyor_grpc.wire.sidecar_pb2_grpc import SidecarServiceStub
 from conveyor_grpc.wire.table_pb2 import QuarantinedRecord
+from conveyor_sdk.process.backoff import Backoff
 
 if TYPE_CHECKING:
     from conveyor_grpc.wire.sidecar_pb2_grpc import SidecarServiceAsyncStub
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 WATCH_SILENCE_S = 15.0
 """Routers send progress at least every 5 s. A stream that misses three messages is dead."""
 
-RECONNECT_MIN_S, RECONNECT_MAX_S = 0.2, 2.0
+RECONNECT_MIN_S, RECONNECT_MAX_S = 0.4, 2.0
 
 
 class SidecarClient:
@@ -110,7 +110,7 @@ class SidecarClient:
         """
         newest = revision_known
         held = HeldTable()
-        pause = RECONNECT_MIN_S
+        backoff = Backoff(RECONNECT_MIN_S, RECONNECT_MAX_S, jitter=1.0)
         while True:
             request = wire.WatchTableRequest(
                 sidecar_id=sidecar_id,
@@ -126,18 +126,16 @@ class SidecarClient:
                 silence_s=WATCH_SILENCE_S,
                 movable=True,
             )
-            try:
+            with suppress(ControlError):
                 async with aclosing(stream):
                     async for update in stream:
-                        pause = RECONNECT_MIN_S
+                        backoff.reset()
                         if update.revision < newest:
                             continue
                         newest = update.revision
                         held.take(update, sidecar_id)
                         yield update
-            except ControlError:
-                pause = min(pause * 2, RECONNECT_MAX_S)
-            await asyncio.sleep(pause * random.uniform(0.0, 2.0))
+            await asyncio.sleep(backoff.delay())
 
     async def drain_sidecar(
         self, sidecar_id: str, reason: str, *, cancel: bool = False

@@ -8,7 +8,6 @@ from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 
-from conveyor_grpc.backoff import backoff_delays
 from conveyor_grpc.convert.registered_services import registered_service
 from conveyor_grpc.errors import ControlError
 from conveyor_grpc.wire.registry_pb2 import WatchServicesRequest
@@ -16,6 +15,7 @@ from conveyor_grpc.wire.registry_pb2_grpc import RegistryServiceStub
 from conveyor_operations.errors import OperationError, RejectedError
 from conveyor_operations.registry.session import Outage, Session, failure
 from conveyor_registry import RegisteredService
+from conveyor_sdk.process.backoff import Backoff
 
 SILENCE_S = 10.0
 RETRY_MIN_S, RETRY_MAX_S = 0.05, 2.0
@@ -42,7 +42,7 @@ async def watch(session: Session, request: WatchServicesRequest) -> AsyncGenerat
     """Yield the first response and every later change, and keep the position in `request`."""
     outage, started = Outage(f"watch {request.name or 'the services'}"), False
     first_by_s, attempts = time.monotonic() + session.timeout_s, 0
-    delays = backoff_delays(RETRY_MIN_S, RETRY_MAX_S, jitter=0.5)
+    backoff = Backoff(RETRY_MIN_S, RETRY_MAX_S, jitter=0.5)
     while True:
         channel, attempts = session.channel(), attempts + 1
         stream = channel.stream_any(
@@ -55,7 +55,7 @@ async def watch(session: Session, request: WatchServicesRequest) -> AsyncGenerat
             async with aclosing(stream):
                 async for one in stream:
                     outage.ended()
-                    delays = backoff_delays(RETRY_MIN_S, RETRY_MAX_S, jitter=0.5)
+                    backoff.reset()
                     request.since, request.cluster_id = one.revision, one.cluster_id
                     if set(one.router_addresses) & set(channel.endpoints):  # Not behind a proxy.
                         channel.learn(one.router_addresses)
@@ -74,7 +74,7 @@ async def watch(session: Session, request: WatchServicesRequest) -> AsyncGenerat
                 raise error from cause
             if started:
                 outage.failed(error)
-        await asyncio.sleep(next(delays))
+        await asyncio.sleep(backoff.delay())
         if session.closed:
             return
 

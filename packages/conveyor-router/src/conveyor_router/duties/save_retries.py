@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Iterator
+from collections.abc import Awaitable
 
 from conveyor_control.errors import ClusterError, Fenced
-from conveyor_grpc.backoff import backoff_delays
 from conveyor_raft.errors import RaftError
 from conveyor_router.control_plane import ControlPlane
+from conveyor_sdk.process.backoff import Backoff
 
 _RETRY_S = 1.0
 _log = logging.getLogger(__name__)
@@ -26,8 +26,7 @@ class SaveRetries:
     def __init__(self, plane: ControlPlane, what: str, *, pause_max_s: float) -> None:
         self._plane = plane
         self._what = what
-        self._pause_max_s = pause_max_s
-        self._delays = self._backoff()
+        self._backoff = Backoff(_RETRY_S, pause_max_s)
         self._trouble = ""
         self._accepted = 0  # After a fenced save, the index of the stored data.
 
@@ -48,19 +47,17 @@ class SaveRetries:
         else:
             if self._trouble:
                 _log.info("saving %s has recovered", self._what)
-            self._trouble, self._delays = "", self._backoff()
+            self._trouble = ""
+            self._backoff.reset()
             return True
         return False
 
     async def pause(self) -> None:
         """Wait before the next attempt, with exponential backoff."""
         if self._accepted:
-            await self._plane.feed.revision.wait_above(self._accepted, next(self._delays))
+            await self._plane.feed.revision.wait_above(self._accepted, self._backoff.delay())
         else:
-            await asyncio.sleep(next(self._delays))
-
-    def _backoff(self) -> Iterator[float]:
-        return backoff_delays(min(_RETRY_S, self._pause_max_s), self._pause_max_s)
+            await asyncio.sleep(self._backoff.delay())
 
     def _tell(self, trouble: str) -> None:
         if not self._trouble:

@@ -15,6 +15,7 @@ from typing import Any
 
 from conveyor_sdk.handlers.calls.failures import handler_errors
 from conveyor_sdk.handlers.definition import Options, Service, Shape, parameters
+from conveyor_sdk.process.backoff import Backoff
 from conveyor_sdk.push_client import PushClient, sidecar_address
 from conveyor_sdk.push_outcome import PushOutcome
 from conveyor_sdk.wire import info_pb2
@@ -121,7 +122,7 @@ class Pushing:
     async def _run(self, source: PushSource) -> None:
         if source.is_hosted and not self._fixed:
             await self._found.wait()
-        pause = RESTART_MIN_S
+        backoff = Backoff(RESTART_MIN_S, RESTART_MAX_S)
         client = PushClient(source.name, sidecar=lambda: self._sidecar, token=self._token)
         async with client:
             while True:
@@ -131,9 +132,9 @@ class Pushing:
                     if self._stopping:
                         _log.exception("source %s failed while stopping", source.name)
                         return
+                    pause = backoff.delay()
                     _log.exception("source %s failed; restarting in %g s", source.name, pause)
                     await asyncio.sleep(pause)
-                    pause = min(2 * pause, RESTART_MAX_S)
                 else:
                     return
 

@@ -11,10 +11,10 @@ import asyncio
 import logging
 from collections.abc import Iterable
 
-from conveyor_grpc.backoff import backoff_delays
 from conveyor_grpc.clients import SidecarClient
 from conveyor_grpc.errors import ConflictError, ControlError, InvalidRequestError, NotFoundError
 from conveyor_grpc.wire.table_pb2 import QuarantinedRecord
+from conveyor_sdk.process.backoff import Backoff
 from conveyor_sidecar.core.effects import QuarantineRecord
 from conveyor_sidecar.owned_tasks import OwnedTasks
 
@@ -65,13 +65,13 @@ class QuarantineReporter:
             size=effect.size,
             reason=effect.reason[:1_024],
         )
-        delays = backoff_delays(_RETRY_MIN_S, _RETRY_MAX_S, jitter=0.25)
+        backoff = Backoff(_RETRY_MIN_S, _RETRY_MAX_S, jitter=0.25)
         while True:
             try:
                 await self._client.quarantine_records(effect.pipeline, [record])
             except _REFUSED as error:
                 logger.warning("the routers rejected the report of a quarantined record: %s", error)
             except ControlError:
-                await asyncio.sleep(next(delays))
+                await asyncio.sleep(backoff.delay())
                 continue
             return

@@ -15,11 +15,11 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 
-from conveyor_grpc.backoff import backoff_delays
 from conveyor_grpc.clients import SidecarClient
 from conveyor_grpc.errors import ControlError, NotFoundError
 from conveyor_grpc.wire import sidecar_pb2 as wire
 from conveyor_grpc.wire import table_pb2
+from conveyor_sdk.process.backoff import Backoff
 from conveyor_sidecar.cluster_client.assignments import (
     Action,
     Assignments,
@@ -173,7 +173,7 @@ class ClusterSession:
             logger.warning("cannot announce the drain to the routers: %s", error)
 
     async def _register_loop(self) -> None:
-        delays = backoff_delays(_RETRY_MIN_S, _RETRY_MAX_S, jitter=0.5)
+        backoff = Backoff(_RETRY_MIN_S, _RETRY_MAX_S, jitter=0.5)
         while True:
             await self._wanted.wait()
             self._wanted.clear()
@@ -187,9 +187,9 @@ class ClusterSession:
             except (ControlError, OSError) as error:
                 self._trouble("registration", error)
                 self._wanted.set()
-                await asyncio.sleep(next(delays))
+                await asyncio.sleep(backoff.delay())
                 continue
-            delays = backoff_delays(_RETRY_MIN_S, _RETRY_MAX_S, jitter=0.5)
+            backoff.reset()
             self._well("registration")
             self.assignments.on_registered(response.revision, response.cluster_id)
             self._on_registered(response)

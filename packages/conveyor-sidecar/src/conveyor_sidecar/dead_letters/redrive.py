@@ -19,10 +19,10 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 import grpc
 import grpc.aio
 
-from conveyor_grpc.backoff import backoff_delays
 from conveyor_grpc.wire import dead_letters_pb2 as wire
 from conveyor_grpc.wire.dead_letters_pb2_grpc import DeadLettersStub
 from conveyor_sdk.carrier import record_field
+from conveyor_sdk.process.backoff import Backoff
 from conveyor_sidecar.core.stage.quarantine import fingerprints
 from conveyor_sidecar.dead_letters.dead_letter import DeadLetter
 from conveyor_sidecar.dead_letters.selection import Selection
@@ -192,7 +192,7 @@ class Redrive:
             request.unedited_record, request.edit.by = letter.unedited, letter.edited_by
             request.edit.at.FromMilliseconds(letter.edited_at_ms)
         attempt, questions, reason = 0, 0, ""
-        delays = backoff_delays(_PAUSE_MIN_S, _PAUSE_MAX_S)
+        backoff = Backoff(_PAUSE_MIN_S, _PAUSE_MAX_S)
         while attempt < ATTEMPTS:
             endpoints = self._endpoints(stage)
             reason = f"this sidecar knows of no running instance of stage {stage}"
@@ -219,7 +219,7 @@ class Redrive:
                 else:
                     return ""
             attempt += 1
-            await asyncio.sleep(next(delays))
+            await asyncio.sleep(backoff.delay())
         return reason
 
     def _endpoints(self, stage: str) -> Sequence[str]:

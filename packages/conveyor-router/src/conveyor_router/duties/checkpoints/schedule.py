@@ -10,10 +10,9 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 
 from conveyor_control.errors import Fenced
-from conveyor_grpc.backoff import backoff_delays
 from conveyor_grpc.wire.admin_pb2 import CheckpointReport
 from conveyor_operations.checkpoints.fenced_store import FencedStore
 from conveyor_operations.checkpoints.pause import ScheduledPause
@@ -27,6 +26,7 @@ from conveyor_registry.model.policies import CheckpointPolicy
 from conveyor_router.control_plane import ControlPlane
 from conveyor_router.duties.checkpoints.resources import Resources, SharedStore
 from conveyor_router.duties.checkpoints.worker import FAILURES, Job
+from conveyor_sdk.process.backoff import Backoff
 
 HOLDER = "scheduled checkpoint"
 """The start of the holder's name in the pauses of scheduled checkpoints."""
@@ -81,7 +81,7 @@ class Schedule:
 
     async def run(self) -> None:
         """Take checkpoints until cancelled. No failure reaches the leader's other duties."""
-        delays = self._backoff()
+        backoff = self._backoff()
         while True:
             try:
                 wait_s = await self._attempt()
@@ -94,14 +94,13 @@ class Schedule:
                         failure,
                         exc_info=not isinstance(error, (*FAILURES, RaftError, ValueError)),
                     )
-                self._failure, wait_s = failure, next(delays)
+                self._failure, wait_s = failure, backoff.delay()
             else:
-                self._failure, delays = "", self._backoff()
+                self._failure, backoff = "", self._backoff()
             await asyncio.sleep(wait_s)
 
-    def _backoff(self) -> Iterator[float]:
-        every_s = self._policy.every_ms / 1_000
-        return backoff_delays(min(RETRY_S, every_s), min(RETRY_MAX_S, every_s))
+    def _backoff(self) -> Backoff:
+        return Backoff(RETRY_S, min(RETRY_MAX_S, self._policy.every_ms / 1_000))
 
     async def _attempt(self) -> float:
         """Take a checkpoint if one is due, and return the seconds until the next attempt."""

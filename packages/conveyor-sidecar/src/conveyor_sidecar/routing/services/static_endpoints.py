@@ -28,10 +28,10 @@ import grpc
 import grpc.aio
 
 from conveyor_config.secret_files import NoSecretError
-from conveyor_grpc.backoff import backoff_delays
 from conveyor_registry.model import ServiceTls, is_loopback
 from conveyor_registry.model.addresses import reason_against
 from conveyor_registry.model.secret_references import Reference, split
+from conveyor_sdk.process.backoff import Backoff
 from conveyor_sdk.process.cancellation import cancellations
 from conveyor_sdk.process.local_token import fits_metadata
 from conveyor_sidecar.routing.client_pool import ClientPool, Pinned
@@ -135,7 +135,7 @@ class StaticEndpoints:
     async def connect(self, name: str) -> None:
         """Connect the pool's channel to an endpoint, retrying indefinitely."""
         way = self._ways[name]
-        delays = backoff_delays(_PAUSE_MIN_S, _PAUSE_MAX_S)
+        backoff = Backoff(_PAUSE_MIN_S, _PAUSE_MAX_S)
         async with way.looking:
             while not self._pool.connected(name):
                 try:
@@ -148,7 +148,7 @@ class StaticEndpoints:
                 self._pool.pin(name, pinned)
                 if pinned is not None and await self._reached(name, way):
                     break
-                await asyncio.sleep(next(delays))
+                await asyncio.sleep(backoff.delay())
             way.problem = ""
 
     async def look_again(self) -> None:
