@@ -66,20 +66,22 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes")
     parser.add_argument("--stop", action="store_true", help="stop at the first broken rule")
     options = parser.parse_args(arguments)
-    logging.disable(logging.ERROR)  # Store failures are injected on purpose.
     seeds = range(options.first, options.first + options.seeds)
     if options.seed is not None:
         seeds, options.jobs = range(options.seed, options.seed + 1), 1
-    logging.disable()  # The nodes would only log the injected faults.
     began, events, failed = time.monotonic(), 0, 0
-    for outcome in _outcomes(seeds, options.scenario, options.jobs):
-        events += outcome.events
-        if outcome.problem:
-            failed += 1
-            print(f"seed {outcome.seed} after {outcome.events} events: {outcome.problem}")
-            print(f"  replay: {_MODULE} --scenario {outcome.scenario} --seed {outcome.seed}")
-            if options.stop:
-                break
+    logging.disable()  # The nodes would only log the injected faults.
+    try:
+        for outcome in _outcomes(seeds, options.scenario, options.jobs):
+            events += outcome.events
+            if outcome.problem:
+                failed += 1
+                print(f"seed {outcome.seed} after {outcome.events} events: {outcome.problem}")
+                print(f"  replay: {_MODULE} --scenario {outcome.scenario} --seed {outcome.seed}")
+                if options.stop:
+                    break
+    finally:
+        logging.disable(logging.NOTSET)
     verdict = f"{failed} broken rules" if failed else "clean"
     seconds = time.monotonic() - began
     print(f"{len(seeds)} seeds, {events} events: {verdict} in {seconds:.1f} s")

@@ -97,16 +97,19 @@ def main(arguments: Sequence[str] | None = None) -> int:
     seeds = range(options.first, options.first + options.seeds)
     if options.seed is not None:
         seeds, options.jobs = range(options.seed, options.seed + 1), 1
-    logging.disable()  # The services would only log the injected faults.
     began, steps, failed = time.monotonic(), 0, 0
-    for outcome in _outcomes(seeds, options.scenario, options.jobs):
-        steps += outcome.steps
-        if outcome.problem:
-            failed += 1
-            print(f"seed {outcome.seed} after {outcome.steps} events: {outcome.problem}")
-            print(f"  replay: {_MODULE} --scenario {options.scenario} --seed {outcome.seed}")
-            if options.stop:
-                break
+    logging.disable()  # The services would only log the injected faults.
+    try:
+        for outcome in _outcomes(seeds, options.scenario, options.jobs):
+            steps += outcome.steps
+            if outcome.problem:
+                failed += 1
+                print(f"seed {outcome.seed} after {outcome.steps} events: {outcome.problem}")
+                print(f"  replay: {_MODULE} --scenario {options.scenario} --seed {outcome.seed}")
+                if options.stop:
+                    break
+    finally:
+        logging.disable(logging.NOTSET)
     verdict = f"{failed} broken laws" if failed else "clean"
     print(f"{len(seeds)} seeds, {steps} events: {verdict} in {time.monotonic() - began:.1f} s")
     return 1 if failed else 0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections import Counter
 
 import pytest
@@ -25,6 +26,7 @@ def test_a_seed_is_the_same_each_time(capsys: pytest.CaptureFixture[str]) -> Non
     assert play(2) == outcome
     assert main(["--seed", "2"]) == 0
     assert f"1 seeds, {outcome.steps} events: clean" in capsys.readouterr().out
+    assert logging.getLogger().isEnabledFor(logging.CRITICAL), "later tests would capture no logs"
 
 
 @pytest.mark.long
