@@ -68,5 +68,7 @@ async def test_only_real_overload_changes_the_desired_replicas(tmp_path: Path) -
         (reader,) = (await running.admin.pipeline_status("p")).stages[0].instances
         assert reader.partitions == 2
 
+        # At the source's full rate, even a fast sink is above its target on a loaded machine.
+        (tmp_path / "slow").touch()
         (tmp_path / "fast").touch()
         await running.tells("wants 1 replica and has 1", "status", timeout_seconds=120)

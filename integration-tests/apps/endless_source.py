@@ -1,4 +1,7 @@
-"""Emit numbered records in two partitions at a steady rate, until a stop file exists."""
+"""Emit numbered records in two partitions at a steady rate, until a stop file exists.
+
+While a file `slow` exists next to the stop file, each partition emits only ten records a second.
+"""
 
 import asyncio
 import os
@@ -21,7 +24,7 @@ async def endless(
         for _ in range(STEP):
             yield {"partition": partition, "offset": offset}, offset
             offset += 1
-        await asyncio.sleep(PAUSE_S)
+        await asyncio.sleep(STEP / 10 if ENOUGH.with_name("slow").exists() else PAUSE_S)
     ENOUGH.with_name(f"{ENOUGH.name}-{partition}").write_text(str(offset))
 
 
