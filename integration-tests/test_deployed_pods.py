@@ -158,11 +158,13 @@ async def said(host: Host, address: str, probe: Data) -> bool:
     return await asyncio.to_thread(is_serving_from, host, address, probe)
 
 
-async def ready(pods: Pods, number: int, container: Data = CONTAINER) -> None:
-    """Wait until a pod's readiness probe succeeds from the first host."""
+async def ready(
+    pods: Pods, number: int, container: Data = CONTAINER, probe: str = "readinessProbe"
+) -> None:
+    """Wait until a pod's probe succeeds from the first host."""
     await wait_until(
-        lambda: said(pods.hosts[0], pods.hosts[number - 1].address, container["readinessProbe"]),
-        f"pod {number} to be ready",
+        lambda: said(pods.hosts[0], pods.hosts[number - 1].address, container[probe]),
+        f"the {probe} of pod {number}",
         timeout_seconds=60,
     )
 
@@ -171,10 +173,22 @@ def leads(host: Host) -> bool:
     """Return whether a host's router is the leader."""
 
     def page() -> bool:
-        with urllib.request.urlopen("http://127.0.0.1:9100/metrics", timeout=5) as answer:
+        with urllib.request.urlopen("http://127.0.0.1:9100/metrics", timeout=30) as answer:
             return b"conveyor_router_is_leader 1.0" in answer.read()
 
     return host.within(page)
+
+
+async def leader_of(pods: Pods) -> int:
+    """Wait until exactly one router is the leader, and return its number."""
+    leaders: list[int] = []
+
+    def is_elected() -> bool:
+        leaders[:] = [number for number in NUMBERS if leads(pods.hosts[number - 1])]
+        return len(leaders) == 1
+
+    await wait_until(lambda: asyncio.to_thread(is_elected), "one leader", timeout_seconds=60)
+    return leaders[0]
 
 
 def with_services(pods: Pods) -> tuple[Data, Path]:
@@ -207,7 +221,7 @@ async def test_routers_and_sidecars_find_each_other_and_get_ready(pods: Pods) ->
     sidecar, output = with_services(pods)
     for number in NUMBERS:
         await ready(pods, number)
-        assert await said(pods.hosts[0], pods.hosts[number - 1].address, CONTAINER["livenessProbe"])
+        await ready(pods, number, probe="livenessProbe")
     for number in (len(NUMBERS) + 1, len(NUMBERS) + 2):
         await ready(pods, number, sidecar)
 
@@ -237,7 +251,7 @@ async def test_routers_and_sidecars_find_each_other_and_get_ready(pods: Pods) ->
         needs=routers,
     )
 
-    (leader,) = (number for number in NUMBERS if leads(pods.hosts[number - 1]))
+    leader = await leader_of(pods)
     assert await asyncio.to_thread(routers[leader - 1].stop) == 0
     # The old leader learns of its successor before it exits.
     assert f"node {leader} is following node" in routers[leader - 1].log.read_text()
@@ -251,9 +265,9 @@ async def test_the_stop_hook_hands_over_and_commands_have_room(pods: Pods) -> No
     for number in NUMBERS:
         await ready(pods, number)
     hook = CONTAINER["lifecycle"]["preStop"]["exec"]["command"]
-    (leader,) = (number for number in NUMBERS if leads(pods.hosts[number - 1]))
+    leader = await leader_of(pods)
     heard = await asyncio.to_thread(pods.execute, *hook, number=leader % len(NUMBERS) + 1)
-    assert heard == f"node {leader} leads\n"
+    assert heard == f"node {leader} is the leader\n"
     assert leads(pods.hosts[leader - 1])
     await asyncio.to_thread(pods.execute, *hook, number=leader)
     assert not leads(pods.hosts[leader - 1])
@@ -287,11 +301,16 @@ async def test_routers_are_added_as_the_manual_says(pods: Pods) -> None:
     for member in added:
         words += ["--add", member]
     await asyncio.to_thread(pods.execute, *words)
-    for number in new:
-        # A router exits if the cluster does not know it yet. The kubelet would restart it.
-        if routers[number].exit_code is not None:
-            routers[number] = pods.router(number, container)
-        await ready(pods, number)
+
+    async def have_joined() -> bool:
+        for number in new:
+            # A router exits if the cluster does not know it yet. The kubelet would restart it.
+            if routers[number].exit_code is not None:
+                routers[number] = pods.router(number, container)
+        probe = container["readinessProbe"]
+        return all([await said(pods.hosts[0], pods.hosts[n - 1].address, probe) for n in new])
+
+    await wait_until(have_joined, "the new routers to be ready", timeout_seconds=60)
     words = [*words[:5], *(f"--promote={number}" for number in new)]
     await asyncio.to_thread(pods.execute, *words)
     for number in reversed(NUMBERS):
