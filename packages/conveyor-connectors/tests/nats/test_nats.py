@@ -121,22 +121,32 @@ def test_a_work_queue_keeps_messages_until_their_records_are_done(
     old = stage.open()
     old.read(3)
     old.close()
+    add(4)
+    reopened = stage.open(old.result.positions, committed={})
+    assert reopened.read(1).rows == [[4]]
+    reopened.close()
+    stage.stop()
+    stage = sidecar.start(NatsSource, config | {"consumer": "c"})
     new = stage.open(old.result.positions, committed={})
-    assert new.read(3).rows == [[1], [2], [3]]
+    assert new.read(4).rows == [[1], [2], [3], [4]]
     new.commit(old.result.positions)
     new.commit(new.steps[0].positions)
     new.close()
     stage.stop()
-    assert sidecar.start(NatsSource, config | {"consumer": "c"}).open().read(2).rows == [[2], [3]]
+    rows = sidecar.start(NatsSource, config | {"consumer": "c"}).open().read(3).rows
+    assert rows == [[2], [3], [4]]
 
 
 def test_a_message_too_large_for_a_record_stays_in_the_queue(sidecar):
     with nats_server(f"{USERS}\nmax_payload: 32MB") as server:
         server.create("s", retention="workqueue")
-        server.publish("s.a", [bytes(PAYLOAD_BYTES_MAX + 1)])
+        server.publish("s.a", [bytes(PAYLOAD_BYTES_MAX + 1), b"next"])
         config = server.login | {"stream": "s", "consumer": "c", "format": "raw"}
+        stage = sidecar.start(NatsSource, config)
         with pytest.raises(Waiting, match="message 1 of s exceeds"):
-            sidecar.start(NatsSource, config).open().read(1)
+            stage.open().read(1)
+        server.api("STREAM.MSG.DELETE.s", seq=1)
+        assert stage.open().read(1).rows == [b"next"]
 
 
 def create_consumer(nats, name, **settings):

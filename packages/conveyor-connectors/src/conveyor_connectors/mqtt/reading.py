@@ -84,7 +84,7 @@ class Subscriber(MqttConnection, Consumer[MQTTMessage]):
         """The receive maximum limits neither QoS 0 nor MQTT 3.1.1."""
         return len(self.held) > self._settings.prefetch and bool(self._granted)
 
-    def _acknowledge(self, messages: Sequence[MQTTMessage]) -> None:
+    async def _acknowledge(self, messages: Sequence[MQTTMessage]) -> None:
         for message in messages:
             self._client.ack(message.mid, message.qos)
         self._flush()

@@ -33,7 +33,7 @@ class MqttSource(SourceSettings, Connector):
         from conveyor_connectors.shared.queues.consuming import consuming_source  # noqa: PLC0415
 
         stage.policy.check_connect(self.address.host, self.address.port)
-        return consuming_source(stage, lambda: Subscriber(self, stage))
+        return consuming_source(stage, lambda _: Subscriber(self, stage))
 
     def check(self, stage: Stage) -> Sequence[Finding]:
         """Check the login and the topics, with a client ID that does not evict the stage."""

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import secrets
-from collections import deque
-from collections.abc import AsyncIterator
+from collections.abc import Sequence
 from contextlib import aclosing, suppress
 from typing import Any
 
@@ -15,11 +13,13 @@ from conveyor_connectors.nats.pulling import PULL_S, SECOND_NS, pull, selection,
 from conveyor_connectors.nats.session import NotFound, Session
 from conveyor_connectors.nats.settings import SourceSettings
 from conveyor_connectors.policy import Policy
-from conveyor_connectors.shared.queues.consuming import BODY_BYTES_MAX
+from conveyor_connectors.shared.queues.consuming import BODY_BYTES_MAX, Consumer
 from conveyor_connectors.shared.queues.streams import starting_point
-from conveyor_sdk import Backlog, Busy, Context, Reject
+from conveyor_sdk import Busy, Context, Record, Unreadable
 
 PENDING_MAX = 10_000
+Held = tuple[bytes, int, Record[bytes] | Unreadable | None]
+"""A message's reply subject, its sequence, and its record unless it is too large."""
 _log = logging.getLogger(__name__)
 
 
@@ -59,100 +59,108 @@ async def existing_consumer(session: Session, config: SourceSettings) -> Any:
     return info
 
 
-class _Lease:
-    """The unacknowledged messages of one connection. A position is `NAME:COUNT`."""
+class DurableConsumer(Consumer[Held]):
+    """One connection to a durable consumer, which keeps the position on the server."""
 
-    def __init__(self, session: Session) -> None:
-        self.session, self.name = session, secrets.token_hex(8)
-        self.replies: deque[bytes] = deque()
-        self._acknowledged = 0
+    _session: Session
 
-    async def acknowledge(self, count: int) -> None:
-        while self._acknowledged < count and self.replies:
-            self._acknowledged += 1
-            await self.session.publish(self.replies.popleft().decode())
+    def __init__(self, config: SourceSettings, policy: Policy, ctx: Context) -> None:
+        super().__init__("NATS")
+        self._config, self._policy, self._ctx = config, policy, ctx
+        self._requested = asyncio.Event()
+        self._tasks: list[asyncio.Task[None]] = []
+        self._closing: asyncio.Task[None] | None = None
 
-    async def extend(self, interval_s: float) -> None:
-        """Report work in progress, so that backpressure causes no redeliveries."""
-        while True:
-            await asyncio.sleep(interval_s)
-            await self._respond_to_all(b"+WPI")
+    def value_of(self, message: Held) -> Record[bytes] | Unreadable:
+        """Return the record of a message, or raise `Busy` if it is too large."""
+        _, sequence, value = message
+        if value is None:
+            self.is_reusable = False  # Only a new connection notices that the message was removed.
+            raise Busy(
+                f"message {sequence} of {self._config.stream} exceeds {BODY_BYTES_MAX} bytes; "
+                "save it, and then remove it with `nats stream rmm`",
+                after=5,
+            )
+        return value
 
-    async def release(self) -> None:
-        async with aclosing(self.session):
-            if self.replies or self.session.deliveries:
-                await asyncio.sleep(1.2 * PULL_S)  # An open pull would take the messages again.
-            await self._respond_to_all(b"-NAK")
+    def request(self) -> None:
+        """See `Consumer`."""
+        self._requested.set()
 
-    async def _respond_to_all(self, response: bytes) -> None:
-        with suppress(Busy):  # The reader reports the outage.
-            for reply in [*self.replies, *(one[1] for one in self.session.deliveries)]:
-                await self.session.publish(reply.decode(), response)
+    def position(self, number: int) -> str:
+        """See `Consumer`. This source has always stored its positions as strings."""
+        return f"{self.id}:{number}"
 
+    def number_at(self, position: object) -> int:
+        """See `Consumer`."""
+        if not isinstance(position, str):
+            return super().number_at(position)
+        connection, _, number = position.partition(":")
+        return int(number) if connection == self.id else 0
 
-class DurableReader:
-    """The reader of one source stage.
-
-    The connection outlives the generator, because records are still acknowledged while a stage
-    drains.
-    """
-
-    def __init__(self, config: SourceSettings, policy: Policy) -> None:
-        self._config, self._policy = config, policy
-        self._lease: _Lease | None = None
-
-    async def aclose(self) -> None:
-        """Return the unacknowledged messages to the server, and disconnect."""
-        lease, self._lease = self._lease, None
-        if lease is not None:
-            await lease.release()
-
-    async def ended(self, position: object) -> None:
-        """Acknowledge messages. Those of an earlier connection are redelivered instead."""
-        name, _, count = str(position).partition(":")
-        if self._lease is not None and self._lease.name == name:
-            with suppress(Busy):
-                await self._lease.acknowledge(int(count))
-
-    async def read(self, resume: object, ctx: Context) -> AsyncIterator[object]:
-        """The source's generator. The server keeps the position."""
-        config, count = self._config, 0
-        if not isinstance(resume, str | None):
-            raise Reject(f"cannot resume at {resume!r}; use `conveyor seek --to start`")
-        if resume is None and ctx.seeks:
-            _log.warning("A seek does not move the NATS consumer %s.", config.consumer)
-        await self.aclose()
-        session = await Session.open(config, self._policy)
-        lease = self._lease = _Lease(session)
-        consumer = await existing_consumer(session, config) or await self._create(session, ctx)
-        extending = asyncio.create_task(
-            lease.extend(consumer["config"]["ack_wait"] / SECOND_NS / 3)
-        )
-        try:
-            async with aclosing(pull(session, consumer)) as batches:
-                async for messages in batches:
-                    lease.replies.extend(one[1] for one in messages)
-                    items = items_of(messages, config.stream, config.format)
-                    for (_, _, payload, _), (item, sequence) in zip(messages, items, strict=True):
-                        if len(payload) > BODY_BYTES_MAX:
-                            raise Busy(
-                                f"message {sequence} of {config.stream} exceeds {BODY_BYTES_MAX} "
-                                "bytes; save it, and then remove it with `nats stream rmm`",
-                                after=5,
-                            )
-                        count += 1
-                        yield item, f"{lease.name}:{count}"
-                    if messages:
-                        yield Backlog(Delivery.of(messages[-1]).pending)
-        finally:
-            extending.cancel()
-
-    async def _create(self, session: Session, ctx: Context) -> Any:
+    async def _open(self) -> None:
         config = self._config
-        settings = selection(starting_point(config.start, None, ctx), config.subject) | {
+        if self._ctx.seeks and not self.is_resumed:
+            _log.warning("A seek does not move the NATS consumer %s.", config.consumer)
+        self._session = await Session.open(config, self._policy)
+        consumer = await existing_consumer(self._session, config) or await self._create()
+        self._tasks = [asyncio.create_task(work(consumer)) for work in (self._pull, self._extend)]
+
+    async def _create(self) -> Any:
+        config = self._config
+        settings = selection(starting_point(config.start, None, self._ctx), config.subject) | {
             "durable_name": config.consumer,
             "ack_policy": "explicit",
             "max_ack_pending": PENDING_MAX,
         }
         subject = f"CONSUMER.DURABLE.CREATE.{config.stream}.{config.consumer}"
-        return await session.api(subject, stream_name=config.stream, config=settings)
+        return await self._session.api(subject, stream_name=config.stream, config=settings)
+
+    async def _pull(self, consumer: Any) -> None:
+        try:
+            async with aclosing(pull(self._session, consumer)) as batches:
+                async for messages in batches:
+                    items = items_of(messages, self._config.stream, self._config.format)
+                    for (_, reply, body, _), (item, sequence) in zip(messages, items, strict=True):
+                        self.receive(
+                            (reply, sequence, None if len(body) > BODY_BYTES_MAX else item)
+                        )
+                    if messages:
+                        self.backlog = Delivery.of(messages[-1]).pending
+                        self._requested.clear()
+                    await self._requested.wait()
+        except Exception as error:  # The source reports it, and then connects again.
+            self.failure = error.reason if isinstance(error, Busy) else f"NATS: {error!r}"
+            self.changed.set()
+
+    async def _extend(self, consumer: Any) -> None:
+        """Report work in progress, so that backpressure causes no redeliveries."""
+        while True:
+            await asyncio.sleep(consumer["config"]["ack_wait"] / SECOND_NS / 3)
+            await self._respond(self._unacknowledged(), b"+WPI")
+
+    async def _acknowledge(self, messages: Sequence[Held]) -> None:
+        await self._respond([one[0] for one in messages], b"")
+
+    async def _close(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        if hasattr(self, "_session"):
+            self._closing = self._closing or asyncio.create_task(self._release())
+            await asyncio.shield(self._closing)
+
+    async def _release(self) -> None:
+        """Return the unacknowledged messages, which the server would hold until `ack_wait`."""
+        async with aclosing(self._session):
+            if self._unacknowledged():
+                await asyncio.sleep(1.2 * PULL_S)  # An open pull would take the messages again.
+            await self._respond(self._unacknowledged(), b"-NAK")
+
+    def _unacknowledged(self) -> list[bytes]:
+        held = [one[0] for one in self.held.values()]
+        return held + [one[1] for one in self._session.deliveries]
+
+    async def _respond(self, replies: Sequence[bytes], response: bytes) -> None:
+        with suppress(Busy):  # The next pull reports the outage.
+            for reply in replies:
+                await self._session.publish(reply.decode(), response)

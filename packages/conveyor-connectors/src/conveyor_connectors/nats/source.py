@@ -9,7 +9,7 @@ from conveyor_connectors.connector import Connector, ConnectorType, Finding
 from conveyor_connectors.nats.settings import REQUIRES, SourceSettings
 from conveyor_connectors.shared.queues.streams import stream_source
 from conveyor_connectors.stage import Stage
-from conveyor_sdk import Source, source
+from conveyor_sdk import Source
 
 
 class NatsSource(SourceSettings, Connector):
@@ -29,18 +29,15 @@ class NatsSource(SourceSettings, Connector):
 
     def build(self, stage: Stage) -> Source:
         """Return the source."""
-        from conveyor_connectors.nats.durable import DurableReader  # noqa: PLC0415
+        from conveyor_connectors.nats.durable import DurableConsumer  # noqa: PLC0415
         from conveyor_connectors.nats.reading import StreamReader  # noqa: PLC0415
+        from conveyor_connectors.shared.queues.consuming import consuming_source  # noqa: PLC0415
 
         for address in self.addresses:
             stage.policy.check_connect(address.host, address.port)
         if self.consumer is None:
             return stream_source(stage, StreamReader(self, stage.policy).read, watch=self.watch)
-        reader = DurableReader(self, stage.policy)
-        stage.resources.push_async_callback(reader.aclose)
-        service = source(name=stage.service, acknowledge_early=True)(reader.read)
-        service.ended(reader.ended)
-        return service
+        return consuming_source(stage, lambda ctx: DurableConsumer(self, stage.policy, ctx))
 
     def check(self, stage: Stage) -> Sequence[Finding]:
         """Check the login, the stream and the durable consumer."""

@@ -61,7 +61,7 @@ class QueueConsumer(RabbitConnection, Consumer[Delivery]):
         await self._call(channel.basic_consume, queue, lambda _, *message: self.receive(message))
         self._poll_backlog()
 
-    def _acknowledge(self, messages: Sequence[Delivery]) -> None:
+    async def _acknowledge(self, messages: Sequence[Delivery]) -> None:
         if self._channel.is_open:
             self._channel.basic_ack(messages[-1][0].delivery_tag, multiple=True)
 

@@ -35,7 +35,7 @@ class RabbitmqSource(SourceSettings, Connector):
         from conveyor_connectors.shared.queues.consuming import consuming_source  # noqa: PLC0415
 
         stage.policy.check_connect(self.address.host, self.address.port)
-        return consuming_source(stage, lambda: QueueConsumer(self, stage), self.consumers)
+        return consuming_source(stage, lambda _: QueueConsumer(self, stage), self.consumers)
 
     def check(self, stage: Stage) -> Sequence[Finding]:
         """Check the login, the permission, and that the queue exists."""

@@ -18,7 +18,7 @@ from typing import Any, Generic, TypeVar
 from conveyor_connectors.shared.queues.connections import Connection
 from conveyor_connectors.shared.queues.payloads import incoming
 from conveyor_connectors.stage import Stage
-from conveyor_sdk import Advance, Backlog, Busy, Record, Reject, Source, Unreadable, source
+from conveyor_sdk import Advance, Backlog, Busy, Context, Record, Reject, Source, Unreadable, source
 from conveyor_sdk.record import PAYLOAD_BYTES_MAX
 
 M = TypeVar("M")
@@ -40,6 +40,7 @@ class Consumer(Connection, Generic[M]):
         emitted: The number of the last message that the source has yielded.
         backlog: The number of messages that wait in the broker, until the source has reported it.
         is_resumed: Whether the stage has read messages before.
+        is_reusable: Whether the next generator may continue on this connection.
     """
 
     def __init__(self, broker: str) -> None:
@@ -48,27 +49,43 @@ class Consumer(Connection, Generic[M]):
         self.held: dict[int, M] = {}
         self.acknowledged = self.emitted = 0
         self.backlog: int | None = None
-        self.is_resumed = False
+        self.is_resumed, self.is_reusable = False, True
 
     def receive(self, message: M) -> None:
         """Hold a message until it is acknowledged."""
         self.held[self.acknowledged + len(self.held) + 1] = message
         self.changed.set()
 
-    def acknowledge(self, last: int) -> None:
+    async def acknowledge(self, last: int) -> None:
         """Acknowledge all messages up to a number."""
         if last > self.acknowledged and not self.failure:
             messages = [self.held.pop(number) for number in range(self.acknowledged + 1, last + 1)]
             self.acknowledged = last
-            self._acknowledge(messages)
+            await self._acknowledge(messages)
             self.changed.set()
+
+    def request(self) -> None:
+        """Ask for more messages, if the broker does not push them."""
+
+    def position(self, number: int) -> object:
+        """Return the position of a message."""
+        return [FORMAT, self.id, number]
+
+    def number_at(self, position: object) -> int:
+        """Return the number in a position, or 0 if it belongs to another connection."""
+        match position:
+            case None:
+                return 0
+            case [version, str(connection), int(number)] if version == FORMAT:
+                return number if connection == self.id else 0
+        raise Reject(f"cannot resume at {position!r}; use `conveyor seek --to start`")
 
     @abstractmethod
     def value_of(self, message: M) -> Record[bytes] | Unreadable | None:
         """Return what the source emits for a message, or None to skip it."""
 
     @abstractmethod
-    def _acknowledge(self, messages: Sequence[M]) -> None: ...
+    async def _acknowledge(self, messages: Sequence[M]) -> None: ...
 
 
 def checked(
@@ -95,20 +112,20 @@ def checked(
 class _Partition:
     """Shares one connection among the successive generators of a partition."""
 
-    def __init__(self, new_consumer: Callable[[], Consumer[Any]]) -> None:
+    def __init__(self, new_consumer: Callable[[Context], Consumer[Any]]) -> None:
         self.consumer: Consumer[Any] | None = None
         self._new_consumer = new_consumer
         self._connecting = asyncio.Lock()
         self._readers = 0
         self._lingering: asyncio.Task[None] | None = None
 
-    async def acquire(self, *, is_resumed: bool) -> Consumer[Any]:
+    async def acquire(self, ctx: Context, *, is_resumed: bool) -> Consumer[Any]:
         async with self._connecting:
             if self._lingering is not None:
                 self._lingering.cancel()
-            if self.consumer is None or self.consumer.failure:
+            if self.consumer is None or self.consumer.failure or not self.consumer.is_reusable:
                 await self.close()
-                self.consumer = self._new_consumer()
+                self.consumer = self._new_consumer(ctx)
                 self.consumer.is_resumed = is_resumed
                 await self.consumer.open()
             self._readers += 1
@@ -135,18 +152,8 @@ class _Partition:
         await consumer.close()
 
 
-def _number(position: object, consumer: Consumer[Any] | None) -> int:
-    """Return the number in a position, or 0 if it belongs to another connection."""
-    match position:
-        case None:
-            return 0
-        case [version, str(connection), int(number)] if version == FORMAT:
-            return number if consumer is not None and connection == consumer.id else 0
-    raise Reject(f"cannot resume at {position!r}; use `conveyor seek --to start`")
-
-
 def consuming_source(
-    stage: Stage, new_consumer: Callable[[], Consumer[Any]], consumers: int = 1
+    stage: Stage, new_consumer: Callable[[Context], Consumer[Any]], consumers: int = 1
 ) -> Source:
     """Return a source with a partition for each consumer. The first reports the backlog."""
     partitions = {str(number): _Partition(new_consumer) for number in range(consumers)}
@@ -156,8 +163,8 @@ def consuming_source(
         await asyncio.gather(*(one.close() for one in partitions.values()))
 
     @source(name=stage.service, partitions=partitions, acknowledge_early=True)
-    async def consume(partition: str, resume: object) -> AsyncIterator[object]:
-        consumer = await partitions[partition].acquire(is_resumed=resume is not None)
+    async def consume(partition: str, resume: object, ctx: Context) -> AsyncIterator[object]:
+        consumer = await partitions[partition].acquire(ctx, is_resumed=resume is not None)
 
         def following() -> int:
             return max(last, consumer.acknowledged) + 1
@@ -166,7 +173,7 @@ def consuming_source(
             return following() in consumer.held or consumer.backlog is not None
 
         try:
-            last = _number(resume, consumer)
+            last = consumer.number_at(resume)
             while not consumer.failure:
                 if consumer.backlog is not None:
                     backlog, consumer.backlog = consumer.backlog, None
@@ -176,9 +183,10 @@ def consuming_source(
                     # a broker may drop a message that it has redelivered too often.
                     consumer.emitted = last = number
                     value = consumer.value_of(consumer.held[number])
-                    position = [FORMAT, consumer.id, number]
+                    position = consumer.position(number)
                     yield Advance(position) if value is None else (value, position)
                 else:
+                    consumer.request()
                     await consumer.until(has_news, may_idle=True)
             raise Busy(consumer.failure)
         finally:
@@ -187,6 +195,6 @@ def consuming_source(
     @consume.ended
     async def acknowledge(partition: str, position: object) -> None:
         if (consumer := partitions[partition].consumer) is not None:
-            consumer.acknowledge(_number(position, consumer))
+            await consumer.acknowledge(consumer.number_at(position))
 
     return consume
