@@ -32,7 +32,7 @@ from conveyor_connectors.shared.sql.staged import STAGING, delete_statement, mer
 from conveyor_connectors.shared.sql.writing.arrays import arrow_table, listed
 from conveyor_sdk import Busy, Reject
 from conveyor_sdk.destinations.database import ANSWERS, TABLE, Database
-from conveyor_sdk.destinations.postgresql.connection import CLIENT_DEFAULTS
+from conveyor_sdk.destinations.postgresql.connection import connect_options
 from conveyor_sdk.destinations.postgresql.database import PostgresDatabase
 from conveyor_sdk.destinations.server_trouble import DDL_HINT, postgresql_trouble
 from conveyor_sdk.destinations.sql_tables import on_conflict
@@ -389,8 +389,9 @@ class PostgresBackend(Backend):
         """See `Backend`. Settings are local to the transaction, as a pooler requires."""
         try:
             if self._reader is None or self._reader.closed:
-                defaults: dict[str, Any] = {**CLIENT_DEFAULTS, "prepare_threshold": None}
-                self._reader = psycopg.connect(self.conninfo(), autocommit=True, **defaults)
+                conninfo = self.conninfo()
+                options = connect_options(conninfo, writes=False)
+                self._reader = psycopg.connect(conninfo, prepare_threshold=None, **options)
             with self._reader.transaction():
                 self._reader.execute(_READ_SETTINGS)
                 yield PostgresSession(self._reader)

@@ -18,6 +18,7 @@ from conveyor_sdk import Busy, Reject
 from conveyor_sdk.destinations.database import Database, Transaction
 from conveyor_sdk.destinations.server_trouble import trouble_in
 from conveyor_sdk.destinations.sql_tables import on_conflict
+from conveyor_sdk.destinations.sqlite.connection import connect
 from conveyor_sdk.destinations.sqlite.database import SqliteDatabase
 
 _KINDS = {
@@ -208,9 +209,8 @@ class SqliteBackend(FileBackend):
     @contextmanager
     def reading(self) -> Iterator[Session]:
         """See `Backend`. The file is open for one query at a time, so it may be replaced."""
-        uri = f"{self.existing().as_uri()}?mode=ro"
         try:
-            with closing(sqlite3.connect(uri, LOCK_WAIT_S, uri=True)) as connection:
+            with closing(connect(self.existing(), "ro", LOCK_WAIT_S)) as connection:
                 connection.text_factory = lambda data: data.decode(errors="surrogateescape")
                 yield SqliteSession(connection, self.label)
         except sqlite3.Error as error:

@@ -22,7 +22,7 @@ from conveyor_connectors.postgres.cdc.pgoutput import EPOCH
 from conveyor_connectors.postgres.cdc.position import format_lsn
 from conveyor_connectors.postgres.cdc.records import TEXT_SETTINGS
 from conveyor_sdk import Busy
-from conveyor_sdk.destinations.postgresql.connection import CLIENT_DEFAULTS
+from conveyor_sdk.destinations.postgresql.connection import connect_options
 
 POLL_S = 0.25
 GATHER_S = 0.005
@@ -113,10 +113,10 @@ class Replication:
 @asynccontextmanager
 async def replication(conninfo: str, label: str, application: str) -> AsyncIterator[Replication]:
     """Open a connection to the database that `label` names. Any failure of it is `Busy`."""
-    options: dict[str, Any] = {**CLIENT_DEFAULTS, "application_name": application}
+    options = connect_options(conninfo, writes=False) | {"application_name": application}
     try:
         connection = await psycopg.AsyncConnection.connect(
-            conninfo, autocommit=True, prepare_threshold=None, replication="database", **options
+            conninfo, prepare_threshold=None, replication="database", **options
         )
         try:
             opened = Replication(connection)

@@ -111,7 +111,7 @@ class PostgresConnection(psycopg.Connection[Any]):
     def open(cls, conninfo: str, waits: ServerWaits) -> PostgresConnection:
         """Connect, with keepalives in both directions."""
         with waits:
-            connection = cls.connect(conninfo, autocommit=True, **_client_defaults(conninfo))
+            connection = cls.connect(conninfo, **connect_options(conninfo, writes=True))
         connection._waits = waits
         try:
             connection._configure()
@@ -273,8 +273,12 @@ class PostgresConnection(psycopg.Connection[Any]):
         super().close()
 
 
-def _client_defaults(conninfo: str) -> dict[str, Any]:
-    """Return the parameters that neither the connection string nor the environment sets."""
+def connect_options(conninfo: str, *, writes: bool) -> dict[str, Any]:
+    """Return the arguments with which Conveyor opens every connection to PostgreSQL.
+
+    They omit what the connection string or the environment sets. Among several hosts, a connection
+    that writes chooses the primary.
+    """
     try:
         given = conninfo_to_dict(conninfo)
     except psycopg.ProgrammingError:  # its text may quote the password
@@ -282,10 +286,10 @@ def _client_defaults(conninfo: str) -> dict[str, Any]:
             "The connection string of PostgresDatabase is invalid. Use the form"
             " postgresql://USER@HOST/DATABASE, and percent-encode special characters."
         ) from None
-    defaults = dict(CLIENT_DEFAULTS)
+    defaults: dict[str, Any] = dict(CLIENT_DEFAULTS)
     if "PGCONNECT_TIMEOUT" in os.environ:
         del defaults["connect_timeout"]
     hosts = given.get("host") or given.get("hostaddr") or os.environ.get("PGHOST", "")
-    if "," in str(hosts) and "PGTARGETSESSIONATTRS" not in os.environ:
+    if writes and "," in str(hosts) and "PGTARGETSESSIONATTRS" not in os.environ:
         defaults["target_session_attrs"] = "read-write"
-    return {name: value for name, value in defaults.items() if name not in given}
+    return {"autocommit": True} | {name: one for name, one in defaults.items() if name not in given}

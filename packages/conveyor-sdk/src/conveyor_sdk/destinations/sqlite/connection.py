@@ -1,18 +1,42 @@
-"""The connection to a SQLite file that handlers get."""
+"""How Conveyor opens a SQLite file, and the connection that handlers get."""
 
 from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from pathlib import Path
 from types import TracebackType
-from typing import Literal
+from typing import Any, Literal
 
 from conveyor_sdk.destinations.error_messages import transaction_control_message
 from conveyor_sdk.errors import Busy
 from conveyor_sdk.state.backends.state_table import STATE
 
 _WRITES = frozenset({sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE})
+
+
+def connect(
+    path: Path, mode: Literal["ro", "rw", "rwc"], wait_s: float, **options: Any
+) -> sqlite3.Connection:
+    """Open a file, with commits that survive a power failure.
+
+    Args:
+        path: The file.
+        mode: `ro` only reads, `rw` also writes, and `rwc` also creates the file.
+        wait_s: How long a statement waits for another connection's lock.
+        options: Further arguments of `sqlite3.connect`.
+    """
+    target = path if mode == "rwc" else f"{path.absolute().as_uri()}?mode={mode}"
+    connection: sqlite3.Connection = sqlite3.connect(
+        target, timeout=wait_s, uri=mode != "rwc", **options
+    )
+    try:
+        connection.execute("PRAGMA synchronous = FULL")
+    except BaseException:
+        connection.close()
+        raise
+    return connection
 
 
 class HandlerConnection(sqlite3.Connection):

@@ -21,7 +21,12 @@ from conveyor_sdk.destinations.database import (
 from conveyor_sdk.destinations.deduplication.written_runs import Changes
 from conveyor_sdk.destinations.server_trouble import ServerTrouble, trouble_in
 from conveyor_sdk.destinations.server_waits import ServerWaits
-from conveyor_sdk.destinations.sqlite.connection import HandlerConnection, end_transaction, rejected
+from conveyor_sdk.destinations.sqlite.connection import (
+    HandlerConnection,
+    connect,
+    end_transaction,
+    rejected,
+)
 from conveyor_sdk.errors import Busy
 from conveyor_sdk.state.backends import change_tracking, state_log
 from conveyor_sdk.state.backends.change_tracking import MARKS
@@ -189,15 +194,17 @@ class SqliteDatabase(Database):
         return status.st_dev, status.st_ino
 
     def _connect(self) -> HandlerConnection:
-        connection = sqlite3.connect(
+        connection = connect(
             self._path,
-            timeout=WAIT_S,
+            "rwc",
+            WAIT_S,
             # After SQLite rolls a transaction back, Python begins a new one for the next write,
             # which `authorize` denies. With None, that write would be autocommitted instead.
             isolation_level="DEFERRED",
             check_same_thread=False,
             factory=HandlerConnection,
         )
+        assert isinstance(connection, HandlerConnection)
         try:
             _prepare(connection)
             connection.set_authorizer(connection.authorize)
@@ -320,5 +327,4 @@ def _prepare(connection: HandlerConnection) -> None:
     """
     if connection.execute("PRAGMA journal_mode").fetchone() == ("delete",):
         connection.execute("PRAGMA journal_mode = TRUNCATE")
-    connection.execute("PRAGMA synchronous = FULL")
     connection.execute(f"PRAGMA cache_size = -{_CACHE_KIB}")
