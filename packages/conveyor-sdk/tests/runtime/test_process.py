@@ -9,7 +9,7 @@ import time
 import grpc
 import pytest
 
-from conveyor_sdk._runtime.stop_signals import StopWish
+from conveyor_sdk.process.stop_signals import StopWish
 from conveyor_sdk.wire import (
     record_pb2,
     sink_pb2,

@@ -20,9 +20,9 @@ from conveyor_connectors.host.server import HostSettings, offer_of, serving
 from conveyor_connectors.host.sockets import PATH_BYTES_MAX, WORKER_SOCKETS, worker_socket
 from conveyor_registry.model import is_name
 from conveyor_registry.model.name_fields import Labels
-from conveyor_sdk._runtime.stop_signals import stop_signals
 from conveyor_sdk.log_lines import standard_error_handler
 from conveyor_sdk.process.local_token import TokenError, local_token
+from conveyor_sdk.process.stop_signals import stop_signals
 
 _log = logging.getLogger("conveyor_connectors.host")
 

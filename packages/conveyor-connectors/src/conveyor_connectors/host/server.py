@@ -24,8 +24,8 @@ from conveyor_connectors.host.sockets import HOST_SOCKET, announce, worker_socke
 from conveyor_connectors.host.stages import KINDS, not_allowed
 from conveyor_connectors.host.supervisor import Supervisor
 from conveyor_connectors.policy import Policy
-from conveyor_sdk._runtime.token_check import TokenCheck
 from conveyor_sdk.process.channels import make_server
+from conveyor_sdk.process.token_check import TokenCheck
 from conveyor_sdk.wire import connectors_pb2 as wire
 from conveyor_sdk.wire import connectors_pb2_grpc, info_pb2, info_pb2_grpc
 

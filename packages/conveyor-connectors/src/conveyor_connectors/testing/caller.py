@@ -11,12 +11,12 @@ import grpc
 
 from conveyor_connectors.testing.link import Link
 from conveyor_connectors.testing.results import DeadLetter, Result, Waiting
-from conveyor_sdk._runtime.sources.table_queue import holds_table
 from conveyor_sdk.carrier import FRAME_RECORDS_MAX, Origin, key_hash
 from conveyor_sdk.carrier.end_of_input import END_OF_INPUT, HIGHEST_WATERMARK_US
 from conveyor_sdk.carrier.lineage import lineage
 from conveyor_sdk.carrier.requests import OVERTIME
 from conveyor_sdk.record import to_wire
+from conveyor_sdk.tables.frames import holds_table
 from conveyor_sdk.wire import (
     info_pb2,
     record_pb2,

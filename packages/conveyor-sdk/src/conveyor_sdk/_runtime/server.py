@@ -30,9 +30,7 @@ from conveyor_sdk._runtime.processes.children import Children, Parent, is_child
 from conveyor_sdk._runtime.processes.groups import Group, Processes, from_environment, grouped
 from conveyor_sdk._runtime.servicers import Handlers, InfoServicer, generic_handlers
 from conveyor_sdk._runtime.stalls import StallWatch
-from conveyor_sdk._runtime.stop_signals import stop_signals
 from conveyor_sdk._runtime.streams.stream_server import StreamServer
-from conveyor_sdk._runtime.token_check import TokenCheck
 from conveyor_sdk._runtime.workers import Workers
 from conveyor_sdk.errors import ServeError
 from conveyor_sdk.handlers.definition import Service, declared_services
@@ -44,6 +42,8 @@ from conveyor_sdk.process.channels import make_server
 from conveyor_sdk.process.forks import own_sockets
 from conveyor_sdk.process.local_token import TokenError, local_token
 from conveyor_sdk.process.ports import candidate_ports, is_free
+from conveyor_sdk.process.stop_signals import stop_signals
+from conveyor_sdk.process.token_check import TokenCheck
 from conveyor_sdk.wire import info_pb2, info_pb2_grpc, logs_pb2_grpc
 
 DRAIN_S = 25.0

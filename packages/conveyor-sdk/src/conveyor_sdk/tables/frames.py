@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from conveyor_sdk.errors import CodecError, text_of
+from conveyor_sdk.record import Record
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -69,6 +70,12 @@ def is_table(value: object) -> bool:
     """Whether a value is a `pyarrow.Table` or `RecordBatch`, or a Polars or pandas `DataFrame`."""
     kind: type = type(value)
     return _form_of_class(kind) is not None
+
+
+def holds_table(value: object) -> bool:
+    """Return whether a value is a table, or a `Record` of one."""
+    inner = value.value if isinstance(value, Record) else value
+    return type(inner) is not dict and is_table(inner)
 
 
 @functools.cache

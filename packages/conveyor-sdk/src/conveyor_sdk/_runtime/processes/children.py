@@ -26,9 +26,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from conveyor_sdk._runtime.processes.groups import Group
-from conveyor_sdk._runtime.stop_signals import StopWish
 from conveyor_sdk.errors import ServeError
 from conveyor_sdk.handlers.definition import Service
+from conveyor_sdk.process.stop_signals import StopWish
 
 VARIABLE = "_CONVEYOR_CHILD"
 POLL_S = 0.1

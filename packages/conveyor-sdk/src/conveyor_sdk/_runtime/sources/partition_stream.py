@@ -41,7 +41,7 @@ from conveyor_sdk._runtime.sources.loop_share import LoopShare
 from conveyor_sdk._runtime.sources.placeholders import Placeholders
 from conveyor_sdk._runtime.sources.record_items import take_record
 from conveyor_sdk._runtime.sources.row_fields import with_row_fields
-from conveyor_sdk._runtime.sources.table_queue import TableQueue, holds_table
+from conveyor_sdk._runtime.sources.table_queue import TableQueue
 from conveyor_sdk._runtime.sources.watermark_limits import WatermarkLimits
 from conveyor_sdk.carrier import (
     FRAME_BYTES_MAX,
@@ -67,6 +67,7 @@ from conveyor_sdk.source_events import (
     WatermarkLimit,
     lag_listener,
 )
+from conveyor_sdk.tables.frames import holds_table
 from conveyor_sdk.values.codec import encode, with_payload
 from conveyor_sdk.values.json_forms import depicted
 from conveyor_sdk.wire import closed_pb2, record_pb2, source_pb2, tables_pb2

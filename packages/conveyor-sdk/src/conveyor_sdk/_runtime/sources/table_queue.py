@@ -17,7 +17,7 @@ from conveyor_sdk.carrier.record_run import SourceRun
 from conveyor_sdk.errors import CodecError
 from conveyor_sdk.handlers.sources import Source
 from conveyor_sdk.record import Record, other_fields
-from conveyor_sdk.tables.frames import is_table, to_arrow
+from conveyor_sdk.tables.frames import to_arrow
 from conveyor_sdk.wire import closed_pb2, record_pb2, tables_pb2
 
 if TYPE_CHECKING:
@@ -29,12 +29,6 @@ _ROWS_ON_LOOP = 10_000
 _NO_REDRIVE = (
     ". This dead letter cannot be redriven: push the corrected row, or fix the source and seek"
 )
-
-
-def holds_table(value: object) -> bool:
-    """Return whether a yielded value is a table, or a `Record` of one."""
-    inner = value.value if isinstance(value, Record) else value
-    return type(inner) is not dict and is_table(inner)
 
 
 class TableQueue:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from conveyor_sdk.handlers.definition import Shape, shape_of
 from conveyor_sdk.record import Record
-from conveyor_sdk.tables.frames import Keyed, is_table
+from conveyor_sdk.tables.frames import Keyed, holds_table, is_table
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -34,7 +34,7 @@ class TableOptions:
 
     def keyed(self, result: object) -> object:
         """Give a table the declared key and event-time columns. Other results are unchanged."""
-        if type(result) is list and any(map(_holds_table, result)):  # The results of a batch.
+        if type(result) is list and any(map(holds_table, result)):  # The results of a batch.
             return list(map(self.keyed, result))
         if isinstance(result, Record) and is_table(result.value):
             return replace(result, value=self.keyed(result.value))
@@ -65,7 +65,3 @@ class TableOptions:
             Shape.ASYNC_GENERATOR: streamed,
         }
         return functools.wraps(function)(wrappers[shape_of(function)])
-
-
-def _holds_table(result: object) -> bool:
-    return is_table(result.value if isinstance(result, Record) else result)
