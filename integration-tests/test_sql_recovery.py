@@ -23,7 +23,7 @@ from harness.deployment import Deployment, deployed
 from harness.servers.postgresql import make_database
 
 from conveyor_cli.processes import children_of, free_ports, program
-from conveyor_sdk.queries.macros import MACROS
+from conveyor_sql.macros import MACROS
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.long, pytest.mark.timeout(600)]
 

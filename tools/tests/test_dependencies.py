@@ -14,12 +14,14 @@ ROOT = Path(__file__).resolve().parents[2]
 # A package may import only packages in earlier layers.
 LAYERS = [
     {"conveyor-raft", "conveyor-sdk"},
-    {"conveyor-registry", "conveyor-control"},
+    {"conveyor-registry", "conveyor-control", "conveyor-sql"},
     {"conveyor-grpc", "conveyor-config"},
     {"conveyor-operations", "conveyor-connectors"},
     {"conveyor-router", "conveyor-sidecar", "conveyor-cli", "conveyor-kubernetes"},
 ]
 PACKAGES = sorted(path.parent.name for path in ROOT.glob("packages/*/pyproject.toml"))
+# The only upward import. It is loaded on first use, and the SDK's extra `sql` provides it.
+SQL_NAMES = ROOT / "packages/conveyor-sdk/src/conveyor_sdk/tables/queries.py"
 
 
 def layer(package: str) -> int:
@@ -36,7 +38,7 @@ def declared(package: str) -> set[str]:
 def imported(package: str) -> set[str]:
     """Return the Conveyor distributions that the sources of `package` import."""
     found: set[str] = set()
-    for path in (ROOT / "packages" / package / "src").rglob("*.py"):
+    for path in set((ROOT / "packages" / package / "src").rglob("*.py")) - {SQL_NAMES}:
         for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, ast.ImportFrom) and node.module and not node.level:
                 found.add(node.module.split(".")[0])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from conveyor_sdk.queries.macros import MACROS
+from conveyor_sql.macros import MACROS
 from whole_jobs.nexmark.queries import FORMATS, QUERIES, views
 from whole_jobs.results import Expected
 

@@ -13,8 +13,8 @@ from conveyor_connectors.testing import TransformConformance, run_transform
 from conveyor_connectors.validation import check_written
 from conveyor_registry.model.nested_config import flatten
 from conveyor_sdk import SdkError
-from conveyor_sdk.queries import references
 from conveyor_sdk.testing import run_pipeline
+from conveyor_sql import references
 
 JOIN = "SELECT id, city FROM input JOIN shops USING (shop)"
 

@@ -53,6 +53,25 @@ def test_an_import_names_the_missing_extra() -> None:
         assert line.endswith("install the extra conveyor-sdk[tables]")
 
 
+@pytest.mark.parametrize(
+    ("absent", "advice"),
+    [("conveyor_sql", "need the package conveyor-sql"), ("duckdb", "extra conveyor-sdk[sql]")],
+)
+def test_importing_sql_names_what_is_missing(absent: str, advice: str) -> None:
+    program = (
+        "import sys\n"
+        f"sys.modules[{absent!r}] = None\n"
+        "from conveyor_sdk.tables import aggregate\n"
+        "from conveyor_sdk.tables import sql"
+    )
+    run = subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, text=True, check=False
+    )
+    error = run.stderr.splitlines()[-1]
+    assert error.startswith("ModuleNotFoundError: cannot import sql: ")
+    assert advice in error
+
+
 def test_the_remedy_follows_a_message_that_ends_with_a_line_break() -> None:
     @transform
     def failing(frame: pl.DataFrame) -> None:

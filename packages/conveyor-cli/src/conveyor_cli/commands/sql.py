@@ -13,7 +13,7 @@ from conveyor_cli.display.query_views import query_lines
 from conveyor_cli.errors import CommandFailed, ExitCode
 from conveyor_operations.pipelines.queries import can_plan
 from conveyor_raft.cli.lazy_group import examples
-from conveyor_sdk.queries.macros import MACROS
+from conveyor_sql.macros import MACROS
 
 _TABLE_ROWS = 40
 _DEAD_LETTERS = 7

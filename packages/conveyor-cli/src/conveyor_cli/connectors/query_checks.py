@@ -11,11 +11,11 @@ from conveyor_operations.pipelines.queries import StageQuery, query_in
 from conveyor_registry.model import Edge, Graph, Pipeline, Problem, StageConnector, nearest
 from conveyor_registry.model.nested_config import path_of
 from conveyor_sdk.errors import DefinitionError
-from conveyor_sdk.queries.description import describe, inputs
-from conveyor_sdk.queries.errors import QueryError
-from conveyor_sdk.queries.plan import Input, Plan
-from conveyor_sdk.queries.planning import syntax
-from conveyor_sdk.queries.text_columns import null_tested_columns, ordered_columns
+from conveyor_sql.description import describe, inputs
+from conveyor_sql.errors import QueryError
+from conveyor_sql.plan import Input, Plan
+from conveyor_sql.planning import syntax
+from conveyor_sql.text_columns import null_tested_columns, ordered_columns
 
 _DATABASES = ("postgres", "mysql", "sqlite", "duckdb")
 _QUERY = ("query",)

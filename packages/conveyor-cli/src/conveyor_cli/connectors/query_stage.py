@@ -19,15 +19,15 @@ from conveyor_operations.pipelines.queries import StageQuery
 from conveyor_registry.core.data_effects import counted
 from conveyor_sdk import sink
 from conveyor_sdk.errors import SdkError
-from conveyor_sdk.queries.declaration import sql
-from conveyor_sdk.queries.description import inputs
-from conveyor_sdk.queries.planning import syntax
-from conveyor_sdk.queries.running.inputs import is_used
-from conveyor_sdk.queries.sandbox import Sandbox
 from conveyor_sdk.tables.json_texts import is_text
 from conveyor_sdk.tables.row_metadata import row_times
 from conveyor_sdk.testing import run_pipeline, source_of
 from conveyor_sdk.testing.pipeline import OUT_OF_ORDER_S
+from conveyor_sql.declaration import sql
+from conveyor_sql.description import inputs
+from conveyor_sql.planning import syntax
+from conveyor_sql.running.inputs import is_used
+from conveyor_sql.sandbox import Sandbox
 
 _NEVER_LATE = timedelta(days=100 * 365)
 

@@ -19,9 +19,9 @@ from conveyor_cli.errors import CommandFailed, shown
 from conveyor_operations.pipelines.queries import StageQuery
 from conveyor_registry.core.data_effects import counted
 from conveyor_sdk.errors import DefinitionError, SdkError
-from conveyor_sdk.queries.errors import QueryError
-from conveyor_sdk.queries.sandbox import Sandbox
-from conveyor_sdk.queries.text_columns import order_warnings
+from conveyor_sql.errors import QueryError
+from conveyor_sql.sandbox import Sandbox
+from conveyor_sql.text_columns import order_warnings
 
 _RESULT = "$result"
 _LETTERS_SHOWN = 5

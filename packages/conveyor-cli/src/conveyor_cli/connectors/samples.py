@@ -20,9 +20,9 @@ from conveyor_registry.model import DocumentRefused
 from conveyor_registry.model.names import NAME_PATTERN
 from conveyor_registry.model.nested_config import flatten
 from conveyor_sdk import Busy
-from conveyor_sdk.queries.running.inputs import with_event_time
-from conveyor_sdk.queries.running.names import spelled
-from conveyor_sdk.queries.sandbox import MEMORY_BYTES
+from conveyor_sql.running.inputs import with_event_time
+from conveyor_sql.running.names import spelled
+from conveyor_sql.sandbox import MEMORY_BYTES
 
 _NAMED = re.compile(r"([\w-]+)=(.+)", re.DOTALL)
 

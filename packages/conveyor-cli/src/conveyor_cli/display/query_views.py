@@ -18,7 +18,7 @@ def queries_data(document: AnyDocument, documents: Sequence[AnyDocument]) -> lis
 
 def query_data(query: StageQuery) -> dict[str, Any]:
     """Describe one query."""
-    from conveyor_sdk.queries.description import describe, inputs  # noqa: PLC0415 - needs DuckDB
+    from conveyor_sql.description import describe, inputs  # noqa: PLC0415 - needs DuckDB
 
     plan = query.plan()
     return {

@@ -24,7 +24,10 @@ from conveyor_cli.dev.project import PYPROJECT
 from conveyor_cli.errors import CommandFailed
 
 PROGRAMS = ("conveyor-cli", "conveyor-router", "conveyor-sidecar")
-_LIBRARIES = ("config", "connectors", "control", "grpc", "operations", "raft", "registry", "sdk")
+_LIBRARIES = (
+    *("config", "connectors", "control", "grpc", "operations"),
+    *("raft", "registry", "sdk", "sql"),
+)
 PACKAGES = (*PROGRAMS, *(f"conveyor-{name}" for name in _LIBRARIES))
 _LINUX = {"sys_platform": "linux", "platform_system": "Linux"}
 

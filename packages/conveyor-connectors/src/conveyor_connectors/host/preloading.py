@@ -30,5 +30,5 @@ def _steps(connectors: Collection[str]) -> Iterator[object]:
         yield import_module("pyarrow").array([0])  # Imports pandas, if that is installed.
     if "sql" in connectors:
         yield import_module("duckdb")
-        declaration = import_module("conveyor_sdk.queries.declaration")
+        declaration = import_module("conveyor_sql.declaration")
         yield declaration.sql("preload", "SELECT abs(n) FROM input")  # Reads DuckDB's catalog.

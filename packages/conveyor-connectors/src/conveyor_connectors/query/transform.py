@@ -19,8 +19,8 @@ from conveyor_connectors.stage import Stage
 from conveyor_registry.model.units import Within
 from conveyor_sdk import Busy, Transform
 from conveyor_sdk.errors import DefinitionError, SdkError
-from conveyor_sdk.queries.errors import QueryError
-from conveyor_sdk.queries.references import Reference, check_names
+from conveyor_sql.errors import QueryError
+from conveyor_sql.references import Reference, check_names
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 def _column_type(name: str) -> pa.DataType:
     from conveyor_connectors.files.casting import arrow_type  # noqa: PLC0415
-    from conveyor_sdk.queries.sandbox import Sandbox  # noqa: PLC0415
+    from conveyor_sql.sandbox import Sandbox  # noqa: PLC0415
 
     with suppress(ValueError):
         return arrow_type(Cast(type=name))
@@ -45,7 +45,7 @@ def _column_type(name: str) -> pa.DataType:
 def _schema(types: Mapping[str, Any]) -> pa.Schema:
     import pyarrow as pa  # noqa: PLC0415
 
-    from conveyor_sdk.queries.running.inputs import UNORDERED  # noqa: PLC0415
+    from conveyor_sql.running.inputs import UNORDERED  # noqa: PLC0415
 
     return pa.schema({name: _column_type(kind) for name, kind in types.items()}, UNORDERED)
 
@@ -134,7 +134,7 @@ tables:
     def build(self, stage: Stage) -> Transform:
         """Return the transform."""
         from conveyor_sdk.handlers.transactional import default_database as state  # noqa: PLC0415
-        from conveyor_sdk.queries.declaration import sql  # noqa: PLC0415
+        from conveyor_sql.declaration import sql  # noqa: PLC0415
 
         for table in self.tables.values():
             check_reference(table, stage)
@@ -158,8 +158,8 @@ tables:
 
     def check(self, stage: Stage) -> Sequence[Finding]:
         """Plan the query, and read each reference table."""
-        from conveyor_sdk.queries.declaration import sql  # noqa: PLC0415
-        from conveyor_sdk.queries.sandbox import Sandbox  # noqa: PLC0415
+        from conveyor_sql.declaration import sql  # noqa: PLC0415
+        from conveyor_sql.sandbox import Sandbox  # noqa: PLC0415
 
         tables, time = self._references(stage), self.event_time
         try:

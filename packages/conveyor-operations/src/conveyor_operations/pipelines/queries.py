@@ -27,7 +27,7 @@ from conveyor_registry.model.secret_references import Reference, split
 from conveyor_sdk.errors import DefinitionError
 
 if TYPE_CHECKING:
-    from conveyor_sdk.queries.plan import Plan
+    from conveyor_sql.plan import Plan
 
 
 class StageQuery(NamedTuple):
@@ -44,13 +44,13 @@ class StageQuery(NamedTuple):
         Raises:
             DefinitionError: The query cannot run on a stream.
         """
-        from conveyor_sdk.queries.planning.declared import stage_plan  # noqa: PLC0415
+        from conveyor_sql.planning.declared import stage_plan  # noqa: PLC0415
 
         return stage_plan(self.query, self.references, self.event_time, self.time_zone)[0]
 
     def signature(self) -> str:
         """Return what the stage stores with its state."""
-        from conveyor_sdk.queries.description import signature  # noqa: PLC0415
+        from conveyor_sql.description import signature  # noqa: PLC0415
 
         return signature(self.plan(), references=self.references, time_zone=self.time_zone)
 
@@ -122,7 +122,7 @@ async def incompatible_state(
 
 def _misfit(old: StageQuery | None, new: StageQuery | None) -> str:
     if old and new and old != new:
-        from conveyor_sdk.queries.description import misfit  # noqa: PLC0415
+        from conveyor_sql.description import misfit  # noqa: PLC0415
 
         with suppress(DefinitionError):  # A query that cannot be planned never touches the state.
             return misfit(old.signature(), new.signature())

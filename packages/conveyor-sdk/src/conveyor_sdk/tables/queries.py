@@ -1,6 +1,6 @@
-"""The names of SQL stages. A package can import lazily only from its own modules."""
+"""The public names of conveyor-sql. A package can import lazily only from its own modules."""
 
-from conveyor_sdk.queries.declaration import sql
-from conveyor_sdk.queries.references import Reference
+from conveyor_sql.declaration import sql
+from conveyor_sql.references import Reference
 
 __all__ = ["Reference", "sql"]

@@ -15,8 +15,8 @@ from conveyor_connectors.shared.sql.dialect import Backend
 from conveyor_connectors.shared.sql.reading.records import FORMS
 from conveyor_connectors.shared.sql.schema import Column, Table, column_of, spelling
 from conveyor_sdk import Busy
-from conveyor_sdk.queries.column_types import column_type
 from conveyor_sdk.tables.json_values import MISFITS, array_of
+from conveyor_sql.column_types import column_type
 
 _VALUE_BYTES = 64
 """An estimate of the memory that a driver needs for each value."""

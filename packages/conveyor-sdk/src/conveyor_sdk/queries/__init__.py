@@ -1,1 +1,0 @@
-"""SQL stages: DuckDB queries over streams."""

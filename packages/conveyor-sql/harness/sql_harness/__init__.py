@@ -1,0 +1,1 @@
+"""Test support for SQL stages: direct calls, and random queries compared with DuckDB."""
