@@ -1,5 +1,5 @@
 # Builds the images natively on two architectures and tests them in a cluster. They are published under ghcr.io/OWNER:
-# as :main for a push to main, and as :0.3.0 for the tag deploy-v0.3.0.
+# as :main for a push to main, and as :0.4.0 for the tag deploy-v0.4.0.
 name: images
 on:
   push:

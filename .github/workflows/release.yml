@@ -1,4 +1,4 @@
-# Releases one package when a tag such as conveyor-raft-v0.3.0 is pushed. It uses trusted publishing instead of a token,
+# Releases one package when a tag such as conveyor-raft-v0.4.0 is pushed. It uses trusted publishing instead of a token,
 # so each project on the index must name this workflow and the environment pypi.
 name: release
 on:

@@ -8,7 +8,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: router
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: kubectl
 spec:
   selector:
@@ -27,7 +27,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: router
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: kubectl
     conveyor.dev/metrics: "true"
 spec:
@@ -50,7 +50,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: router
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: kubectl
 spec:
   serviceName: conveyor-router-peers
@@ -71,7 +71,7 @@ spec:
         app.kubernetes.io/name: conveyor
         app.kubernetes.io/instance: "conveyor"
         app.kubernetes.io/component: router
-        app.kubernetes.io/version: "0.3.0"
+        app.kubernetes.io/version: "0.4.0"
         app.kubernetes.io/managed-by: kubectl
     spec:
       serviceAccountName: conveyor-router
@@ -104,7 +104,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: router
-          image: "registry.example/team/conveyor-router:0.3.0"
+          image: "registry.example/team/conveyor-router:0.4.0"
           imagePullPolicy: IfNotPresent
           env:
             - name: CONVEYOR_NODE_ID
@@ -180,7 +180,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: router
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: kubectl
 spec:
   maxUnavailable: 1
@@ -199,7 +199,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: router
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: kubectl
 spec:
   podSelector:
@@ -236,7 +236,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: router
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: kubectl
 ---
 # Allows the routers to verify service account tokens with TokenReview.
@@ -248,7 +248,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: router
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: kubectl
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "system:auth-delegator"}
 subjects:
@@ -263,7 +263,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: kubectl
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -274,7 +274,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: kubectl
 rules:
   - apiGroups: [conveyor.dev]
@@ -292,7 +292,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: kubectl
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: conveyor-conveyor-controller}
 subjects:
@@ -307,7 +307,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: kubectl
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
@@ -321,7 +321,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: kubectl
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
@@ -338,7 +338,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: kubectl
 spec:
   # Only one controller may run at a time.
@@ -355,7 +355,7 @@ spec:
         app.kubernetes.io/name: conveyor
         app.kubernetes.io/instance: "conveyor"
         app.kubernetes.io/component: controller
-        app.kubernetes.io/version: "0.3.0"
+        app.kubernetes.io/version: "0.4.0"
         app.kubernetes.io/managed-by: kubectl
     spec:
       serviceAccountName: conveyor-controller
@@ -369,7 +369,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: controller
-          image: "registry.example/team/conveyor-kubernetes:0.3.0"
+          image: "registry.example/team/conveyor-kubernetes:0.4.0"
           imagePullPolicy: IfNotPresent
           env:
             - {name: CONVEYOR_ENDPOINT, value: "conveyor-router:50051"}

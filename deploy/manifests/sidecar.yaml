@@ -18,7 +18,7 @@ spec:
             - containerPort: 50051
       initContainers:
         - name: conveyor-sidecar
-          image: registry.example/team/conveyor-sidecar:0.3.0
+          image: registry.example/team/conveyor-sidecar:0.4.0
           restartPolicy: Always
           env:
             - name: POD_NAME

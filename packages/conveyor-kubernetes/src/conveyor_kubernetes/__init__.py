@@ -1,3 +1,3 @@
 """A controller that manages Conveyor pipelines as Kubernetes custom resources."""
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"

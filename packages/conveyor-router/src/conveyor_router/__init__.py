@@ -1,3 +1,3 @@
 """The Conveyor control plane: a highly available router node."""
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"

@@ -1,3 +1,3 @@
 """The Conveyor data plane: discovers local services and moves their records."""
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"

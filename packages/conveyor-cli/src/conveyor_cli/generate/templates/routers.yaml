@@ -7,7 +7,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: "@{name}"
     app.kubernetes.io/component: router
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: kubectl
 spec:
   selector:
@@ -27,7 +27,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: "@{name}"
     app.kubernetes.io/component: router
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: kubectl
     conveyor.dev/metrics: 'true'
 spec:
@@ -56,7 +56,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: "@{name}"
     app.kubernetes.io/component: router
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: kubectl
 spec:
   serviceName: @{name}-router-peers
@@ -76,7 +76,7 @@ spec:
         app.kubernetes.io/name: conveyor
         app.kubernetes.io/instance: "@{name}"
         app.kubernetes.io/component: router
-        app.kubernetes.io/version: 0.3.0
+        app.kubernetes.io/version: 0.4.0
         app.kubernetes.io/managed-by: kubectl
     spec:
       serviceAccountName: @{name}-router
@@ -109,7 +109,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
       - name: router
-        image: registry.example/team/conveyor-router:0.3.0
+        image: registry.example/team/conveyor-router:0.4.0
         imagePullPolicy: IfNotPresent
         env:
         - name: CONVEYOR_NODE_ID
@@ -220,7 +220,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: "@{name}"
     app.kubernetes.io/component: router
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: kubectl
 spec:
   maxUnavailable: 1
@@ -239,7 +239,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: "@{name}"
     app.kubernetes.io/component: router
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: kubectl
 spec:
   podSelector:
@@ -285,5 +285,5 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: "@{name}"
     app.kubernetes.io/component: router
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: kubectl
