@@ -4,7 +4,7 @@
     python tools/compat.py record NAME   record the release NAME in `released/NAME`
 
 The check covers Python names and signatures (with griffe), protocols (with buf), flags, environment
-variables, YAML keys, exit codes, events and metrics. Stored data is checked by
+variables, YAML keys, connector settings, exit codes, events and metrics. Stored data is checked by
 `integration-tests/test_released*.py`. `nox -s compat` runs both.
 
 To record another checkout, run this script with the Python of that checkout's environment, and pass

@@ -6,6 +6,7 @@ Each item is a line of text, so two releases can be compared line by line: `conv
 
 from __future__ import annotations
 
+import functools
 import importlib
 import importlib.util
 import tomllib
@@ -92,11 +93,15 @@ def all_keys() -> Iterator[tuple[str, bool]]:
     for kind in SCHEMA_KINDS:
         if kind != "Manifest":
             yield from keys(kind)
-    if importlib.util.find_spec("conveyor_connectors"):  # Early releases have no connectors.
-        yield from _connector_keys()
+    for name, schema in connector_schemas().items():
+        yield from _keys(schema, schema.get("$defs", {}), name, ())
 
 
-def _connector_keys() -> Iterator[tuple[str, bool]]:
+@functools.cache
+def connector_schemas() -> dict[str, dict[str, Any]]:
+    """Return the JSON Schema of each connector's settings and of the policy file, by name."""
+    if not importlib.util.find_spec("conveyor_connectors"):  # Early releases have no connectors.
+        return {}
     from conveyor_connectors.catalog import Catalog  # noqa: PLC0415
     from conveyor_connectors.config_schema import config_schema  # noqa: PLC0415
     from conveyor_connectors.policy import Policy  # noqa: PLC0415
@@ -106,9 +111,7 @@ def _connector_keys() -> Iterator[tuple[str, bool]]:
         f"{kind}:connector/{name}": catalog.load(name, kind) for name, kind in catalog.names()
     }
     models["policy"] = Policy
-    for name, model in models.items():
-        schema = config_schema(model)
-        yield from _keys(schema, schema.get("$defs", {}), name, ())
+    return {name: config_schema(model) for name, model in models.items()}
 
 
 def settings_variables() -> Iterator[str]:

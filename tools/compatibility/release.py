@@ -4,6 +4,7 @@ A recording contains:
 
 - `api/MODULE.pyi`: the module's public Python names.
 - `surface.json`: flags, variables, keys, exit codes, events and metrics, read from the source.
+- `connectors.json`: the keys of every connector, with their defaults and accepted values.
 - `running.json`: metrics and the keys of the CLI's JSON output, read from running processes.
 - `protocols.binpb`: the protocols as a buf image.
 - `stored/`: the data that its processes stored, and the values expected from reading it.
@@ -22,7 +23,17 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from compatibility import api, offered, outputs, protocols, running, stored, surface
+from compatibility import (
+    api,
+    commands,
+    connector_settings,
+    offered,
+    outputs,
+    protocols,
+    running,
+    stored,
+    surface,
+)
 from compatibility.breaks import Break
 from compatibility.stubs import stub
 
@@ -41,10 +52,13 @@ def breaks(root: Path) -> Iterator[Break]:
     """Yield a checkout's breaking changes. Its packages must be installed."""
     packages = offered.load(root)
     today = surface.surface(root)
+    settings = connector_settings.described(commands.connector_schemas())
     for release in releases():
         yield from api.changed(release / "api", packages)
         yield from protocols.changed(release / "protocols.binpb", root)
         yield from surface.lost(json.loads((release / "surface.json").read_text()), today)
+        if (file := release / "connectors.json").exists():
+            yield from connector_settings.changed(json.loads(file.read_text()), settings)
 
 
 def record(root: Path, release: Path) -> None:
@@ -69,6 +83,8 @@ def _record(root: Path, release: Path) -> None:
         (release / "api" / f"{module}.pyi").write_text(stub(packages[module], names))
     protocols.keep(release / "protocols.binpb", root)
     _write(release / "surface.json", surface.surface(root))
+    settings = connector_settings.described(commands.connector_schemas())
+    (release / "connectors.json").write_text(connector_settings.dumped(settings))
     (release / "stored").mkdir()
     _write(release / "running.json", asyncio.run(_run(release / "stored")))
     _record_with_harness(release / "stored")
