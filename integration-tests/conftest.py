@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from pathlib import Path
+
 import pytest
 
 WITHOUT_PROCESSES = {
@@ -43,3 +46,12 @@ def rewrite(request: pytest.FixtureRequest) -> bool:
 def outage_seconds(request: pytest.FixtureRequest) -> float:
     """How long all routers are unavailable."""
     return float(request.config.getoption("--outage-seconds"))
+
+
+@pytest.fixture
+def place(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[object]:
+    """A copy of what a release's connector has stored; see `harness/recorded/selection.py`."""
+    from harness.recorded.places import reopened
+
+    with reopened(request.param, tmp_path, request.getfixturevalue) as opened:
+        yield opened

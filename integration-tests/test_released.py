@@ -10,9 +10,10 @@ from pathlib import Path
 import pytest
 from compatibility import outputs, stored
 from compatibility.breaks import Break, excepted, without_exceptions
-from compatibility.release import EXCEPTIONS, RELEASED, releases
+from compatibility.release import EXCEPTIONS, releases
 from compatibility.running import ORDERS, PIPELINE, ROUTERS, Shop, shop
 from compatibility.texts import Package
+from harness.recorded.selection import directories
 
 from conveyor_grpc.wire.admin_pb2 import APPLY_OUTCOME_UNCHANGED
 from conveyor_raft import RaftConfig, RaftNode, RouterStateMachine
@@ -21,12 +22,7 @@ ROOT = Path(__file__).resolve().parents[1]
 MORE = 3
 """The number of orders added since the release."""
 
-pytestmark = [
-    pytest.mark.asyncio,
-    pytest.mark.parametrize(
-        "data", sorted(RELEASED.glob("*/stored")), ids=lambda data: data.parent.name
-    ),
-]
+pytestmark = [pytest.mark.asyncio, pytest.mark.parametrize("data", directories("stored"))]
 
 
 def written(running: Shop) -> int:
@@ -49,6 +45,7 @@ def lost_answers(answered: outputs.Answered) -> list[Break]:
     return without_exceptions(lost, excepted(EXCEPTIONS, "running"))
 
 
+@pytest.mark.long
 async def test_a_cluster_goes_on_from_what_it_stored(data: Path, tmp_path: Path) -> None:
     """The source resumes without duplicates, and old dead letters can be redriven.
 
@@ -56,8 +53,6 @@ async def test_a_cluster_goes_on_from_what_it_stored(data: Path, tmp_path: Path)
     """
     known = json.loads((data / stored.FACTS).read_text())
     stored.copied(data, tmp_path)
-    for router in ROUTERS:
-        await asyncio.to_thread(stored.run_raft, "verify", str(tmp_path / router))
     application = tmp_path / "shop.py"
     application.write_text((data / "shop.py").read_text().replace(str(ORDERS), str(ORDERS + MORE)))
 
@@ -80,6 +75,14 @@ async def test_a_cluster_goes_on_from_what_it_stored(data: Path, tmp_path: Path)
         assert not doubts, "these routers had to be brought up by the others"
     breaks = lost_answers(answered)
     assert not breaks, "\n".join(map(str, breaks))
+
+
+async def test_router_data_and_dead_letters_open_whole(data: Path, tmp_path: Path) -> None:
+    known = json.loads((data / stored.FACTS).read_text())
+    stored.copied(data, tmp_path)
+    for router in ROUTERS:
+        await asyncio.to_thread(stored.run_raft, "verify", str(tmp_path / router))
+    assert stored.letters(tmp_path) == known["dead_letters"]
 
 
 async def test_a_backup_becomes_a_cluster(data: Path, tmp_path: Path) -> None:

@@ -15,7 +15,6 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from compatibility.release import RELEASED
 from harness.recorded.interrupted import (
     CHECKPOINTS,
     COMMITTED,
@@ -29,6 +28,7 @@ from harness.recorded.interrupted import (
     item_ids,
     resumed,
 )
+from harness.recorded.selection import directories
 
 from conveyor_cli.processes import ProcessFailedError
 
@@ -88,10 +88,10 @@ async def restore(sales: Sales, outcome: Outcome, pipeline: str, form: str) -> N
     outcome.rows_after_restore[pipeline, form] = sales.results(stage)[before:]
 
 
-async def upgrade(recording: Path, directory: Path) -> Outcome:
+async def upgrade(recording: Path, directory: Path, server) -> Outcome:
     outcome = Outcome()
     step = partial(attempt, outcome)
-    async with resumed(recording, directory) as sales:
+    async with resumed(recording, directory, server) as sales:
         outcome.offsets_at_start = {name: await sales.offsets(name) for name in PIPELINES}
         sales.allow(SALES)
         sales.running.cluster.start()
@@ -106,13 +106,10 @@ async def upgrade(recording: Path, directory: Path) -> Outcome:
     return outcome
 
 
-@pytest.fixture(
-    scope="module",
-    params=sorted(RELEASED.glob("*/stored/interrupted")),
-    ids=lambda recording: recording.parents[1].name,
-)
-def outcome(request, tmp_path_factory):
-    return asyncio.run(upgrade(request.param, tmp_path_factory.mktemp("upgrade")))
+@pytest.fixture(scope="module", params=directories("stored/interrupted", starts_cluster=True))
+def outcome(request, tmp_path_factory, postgresql, kafka):
+    servers = {"postgresql": postgresql, "kafka": kafka}
+    return asyncio.run(upgrade(request.param, tmp_path_factory.mktemp("upgrade"), servers.get))
 
 
 def sale_rows(first=0):

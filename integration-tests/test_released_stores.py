@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 from compatibility import stored
-from compatibility.release import RELEASED
 from harness.deployment import deployed
 from harness.recorded import control, interrupted, secured
 from harness.recorded.control import ONE, TWO
+from harness.recorded.selection import directories
 
 from conveyor_control import (
     Acquired,
@@ -34,12 +34,10 @@ from conveyor_raft import RaftConfig, RaftNode, RouterStateMachine
 pytestmark = pytest.mark.asyncio
 
 
-def recordings(name):
+def recordings(name, *, starts_cluster=False):
     """Run a test once for each release that has a recording of this name."""
-    found = sorted(RELEASED.glob(f"*/stored/{name}"))
-    return pytest.mark.parametrize(
-        "copy", found, ids=lambda one: one.parents[1].name, indirect=True
-    )
+    found = directories(f"stored/{name}", starts_cluster=starts_cluster)
+    return pytest.mark.parametrize("copy", found, indirect=True)
 
 
 @pytest.fixture
@@ -65,6 +63,7 @@ async def test_a_certificate_is_accepted_at_the_time_of_the_recording(copy, dire
     assert not credentials.has_expired
 
 
+@pytest.mark.long
 @recordings("secured")
 async def test_a_secured_router_keeps_its_authority_and_admits_its_sidecar(copy):
     """The sidecar has a token because its certificate expires three days after the recording."""
@@ -96,7 +95,7 @@ async def test_tokens_revocations_and_quotas_are_read_back(copy, origin):
     assert json.loads(namespace.document)["spec"] == {"quota": {"pipelines": 50, "sidecars": 7}}
 
 
-@recordings("interrupted")
+@recordings("interrupted", starts_cluster=True)
 async def test_a_new_cluster_is_restored_from_the_automatic_backups(copy, tmp_path):
     async with deployed(tmp_path / "new", routers=1) as running:
         code, output = await running.said("restore", "--yes", str(copy / "backups"))

@@ -41,7 +41,7 @@ def dumped(settings: Settings) -> str:
 
 
 def changed(old: Settings, new: Settings) -> Iterator[Break]:
-    """Yield the changes after which a release's manifest would be rejected or mean another thing."""
+    """Yield the changes that would reject a release's manifest or alter its meaning."""
     for key, now in new.items():
         was = old.get(key, {})
         is_in_release = key.rpartition(".")[0] in old

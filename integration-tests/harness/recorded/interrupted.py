@@ -17,7 +17,6 @@ import csv
 import json
 import shutil
 import sqlite3
-import subprocess
 import sys
 import tempfile
 from collections.abc import AsyncIterator, Callable
@@ -32,9 +31,9 @@ from deltalake import DeltaTable
 
 from conveyor_cli.processes import free_ports, wait_until
 from harness.deployment import Deployment, deployed
-from harness.servers.kafka import kafka
-from harness.servers.kafka_clients import committed, make_topic
-from harness.servers.postgresql import postgresql, postgresql_program
+from harness.recorded.databases import on_postgresql, postgresql_dump
+from harness.recorded.places import Servers
+from harness.servers.kafka_clients import committed, make_topic, unique
 
 CHECKPOINTS = (4, 8)
 COMMITTED, READ, SALES = 12, 22, 30
@@ -57,11 +56,12 @@ def item_ids(sales: int) -> list[str]:
 class Sales:
     """The application's cluster and its destinations."""
 
-    def __init__(self, running: Deployment, database: str, broker: str) -> None:
+    def __init__(self, running: Deployment, database: str, broker: str, prefix: str) -> None:
         self.running = running
         self.directory = running.cluster.directory
         self.database = database
         self.broker = broker
+        self._items_topic = f"{prefix}items"
 
     def allow(self, sales: int) -> None:
         """Let the sources read up to an offset."""
@@ -120,7 +120,8 @@ class Sales:
                 table = DeltaTable(self.directory / "delta")
                 return table.to_pyarrow_table(engine="datafusion").to_pylist()
             case "kafka":
-                return [json.loads(one.value()) for one in committed(self.broker, "items")]
+                messages = committed(self.broker, self._items_topic)
+                return [json.loads(one.value()) for one in messages]
             case "two-phase":
                 files = self.directory.glob("exports/*.json")
                 return [row for file in files for row in json.loads(file.read_text())]
@@ -128,17 +129,18 @@ class Sales:
 
 
 @contextlib.asynccontextmanager
-async def _cluster(directory: Path, sql: str, messages: dict[str, Any]) -> AsyncIterator[Sales]:
-    """Fill a PostgreSQL server and a Kafka broker, and start a router; define the other two."""
-    with postgresql() as database, kafka() as cluster:
-        broker = cluster.servers
-        with psycopg.connect(database) as connection:
-            connection.execute(sql.encode())
+async def _cluster(
+    directory: Path, server: Servers, sql: str, messages: dict[str, Any], prefix: str = ""
+) -> AsyncIterator[Sales]:
+    """Fill a database and the topics, and start a router; define the other two processes."""
+    with on_postgresql(server("postgresql")) as database:
+        database.sql(sql)
+        url, broker = database.config["url"], server("kafka").servers
         producer = Producer({"bootstrap.servers": broker})
         for topic, settings in TOPICS.items():
-            make_topic(broker, topic, config=settings)
+            make_topic(broker, prefix + topic, config=settings)
             for key, value in messages.get(topic, ()):
-                producer.produce(topic, key=key, value=value, partition=0)
+                producer.produce(prefix + topic, key=key, value=value, partition=0)
         assert producer.flush(TIMEOUT_S) == 0
         del producer
         settings = {
@@ -147,32 +149,37 @@ async def _cluster(directory: Path, sql: str, messages: dict[str, Any]) -> Async
         }
         async with deployed(directory, routers=1, router_environment=settings) as running:
             service, data_plane = free_ports(2)
-            servers = {"PORT": str(service), "SALES_POSTGRESQL": database, "SALES_KAFKA": broker}
+            servers = {"PORT": str(service), "SALES_POSTGRESQL": url, "SALES_KAFKA": broker}
             command = [sys.executable, str(directory / "sales.py")]
             running.cluster.add("application", command, servers)
             running.cluster.add_sidecar("sidecar", data_plane, [service])
-            yield Sales(running, database, broker)
+            yield Sales(running, url, broker, prefix)
 
 
 @contextlib.asynccontextmanager
-async def resumed(recording: Path, directory: Path) -> AsyncIterator[Sales]:
+async def resumed(recording: Path, directory: Path, server: Servers) -> AsyncIterator[Sales]:
     """Start the router on a copy of a recording. The caller starts the other processes."""
     shutil.copytree(recording, directory, dirs_exist_ok=True)
     sql = (recording / "postgresql.sql").read_text()
     messages = json.loads((recording / "kafka.json").read_text())
-    async with _cluster(directory, sql, messages) as sales:
+    # The broker is shared, so the copy of the application gets topics of its own.
+    prefix, code = unique("sales") + "-", (recording / "sales.py").read_text()
+    code = code.replace('(row, "items")', f'(row, "{prefix}items")')
+    code = code.replace('_KAFKA"])', f'_KAFKA"], dedup_topic="{prefix}conveyor-written")')
+    (directory / "sales.py").write_text(code)
+    async with _cluster(directory, server, sql, messages, prefix) as sales:
         yield sales
 
 
-async def record(recording: Path) -> None:
+async def record(recording: Path, server: Servers) -> None:
     """Run the application, kill it, and keep everything that it has stored."""
     with tempfile.TemporaryDirectory() as temporary:
         directory = Path(temporary)
         for file in APPLICATION.glob("sales.*"):
             shutil.copyfile(file, directory / file.name)
-        async with _cluster(directory, "CREATE TABLE items (id text)", {}) as sales:
+        async with _cluster(directory, server, "CREATE TABLE items (id text)", {}) as sales:
             await _run_until_killed(sales)
-            (directory / "postgresql.sql").write_text(_dump(sales.database))
+            (directory / "postgresql.sql").write_text(postgresql_dump(sales.database))
             messages = {topic: _messages(sales.broker, topic) for topic in TOPICS}
             (directory / "kafka.json").write_text(json.dumps(messages, indent=1) + "\n")
         shutil.copytree(directory, recording, ignore=TRANSIENT)
@@ -216,15 +223,6 @@ async def _run_until_killed(sales: Sales) -> None:
     for name in ("application", "sidecar"):
         running.cluster.processes[name].kill()
     await asyncio.to_thread(running.cluster.close)
-
-
-def _dump(database: str) -> str:
-    """Return a database as plain SQL statements."""
-    command = [postgresql_program("pg_dump"), "--inserts", "--no-owner", database]
-    lines = subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()
-    return "".join(
-        f"{line}\n" for line in lines if line and not line.startswith(("--", "\\", "SET "))
-    )
 
 
 def _messages(broker: str, topic: str) -> list[list[str | None]]:
