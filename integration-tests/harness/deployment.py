@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-import os
+import tempfile
 from collections.abc import AsyncIterator, Mapping, Sequence
 from pathlib import Path
 
@@ -25,6 +25,7 @@ from conveyor_grpc.clients import CheckpointClient, RegistryClient, RouterAdminC
 from conveyor_grpc.errors import ControlError
 from conveyor_grpc.wire.admin_pb2 import APPLY_OUTCOME_REFUSED, ClusterStatusResponse
 from conveyor_sdk.wire.info_pb2 import KIND_SOURCE, ServiceDescription
+from harness.forking import ForkedProcess, ForkingCluster
 
 LEASE_SECONDS = 3600.0
 
@@ -103,17 +104,19 @@ class Deployment:
     async def conveyor(self, *arguments: str, expect: int | None = 0) -> str:
         """Run `conveyor` in a subprocess; return its standard output, then its standard error."""
         command = [program("conveyor"), "--endpoint", self.cluster.endpoints, *arguments]
-        done = await asyncio.create_subprocess_exec(
-            *command,
-            stdin=asyncio.subprocess.DEVNULL,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.PIPE,
-            env={**os.environ, **self.cluster.environment},
-        )
-        async with asyncio.timeout(60):
-            output, errors = await done.communicate()
-        assert expect in (None, done.returncode), f"{command}\n{output.decode()}\n{errors.decode()}"
-        return output.decode() + errors.decode()
+        with tempfile.TemporaryDirectory() as directory:
+            output, errors = Path(directory, "output"), Path(directory, "errors")
+            process = ForkedProcess(
+                "conveyor", command, errors, self.cluster.environment, output=output
+            )
+            process.start()
+            try:
+                await wait_until(lambda: not process.running, f"{command}", timeout_seconds=60)
+            finally:
+                process.kill()
+            printed = output.read_bytes().decode() + errors.read_bytes().decode()
+        assert expect in (None, process.exit_code), f"{command}\n{printed}"
+        return printed
 
     async def said(self, *arguments: str) -> tuple[int, str]:
         """Run the `conveyor` command in this process; return its exit code and what it printed."""
@@ -208,7 +211,7 @@ async def deployed(
     `router_environment` has variables for all routers, or those of each; `router_program` replaces
     the installed command.
     """
-    with LocalCluster(directory, environment) as cluster:
+    with ForkingCluster(directory, environment) as cluster:
         each = [router_environment] * routers
         if not isinstance(router_environment, Mapping):
             each = [*router_environment, *[{}] * routers]

@@ -55,7 +55,6 @@ from harness.crash.concurrent_reader import ConcurrentReader
 from harness.crash.failpoints import Failpoint, Harmed
 from harness.crash.flaws import FLAWS, run_with
 from harness.crash.matrix import Case
-from harness.crash.processes import ForkedProcess
 from harness.crash.roles import (
     SEEN,
     open_database,
@@ -73,6 +72,7 @@ from harness.crash.roles import (
 )
 from harness.crash.table_roles import run_cut_source, run_packing_transform, run_unpacking_sink
 from harness.deployment import Deployment
+from harness.forking import ForkedProcess, preload
 from harness.servers.kafka import KafkaCluster
 from harness.servers.kafka_clients import make_topic
 from harness.servers.postgresql import make_database
@@ -93,6 +93,8 @@ CALL_TIMEOUT = "3s"
 LOOK_SECONDS = 0.15
 """The concurrent reader's pause between polls."""
 _PODS = {"source": "reader", "transform": "middle", "sink": "writer"}
+
+preload("harness.crash.roles")
 
 
 class Servers(NamedTuple):
