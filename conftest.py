@@ -30,7 +30,9 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Mark the slow scenarios of the connectors' conformance kit as `long`."""
+    """Choose the scenarios of the connectors' conformance kit that `nox -s tests` runs."""
+    if item.name == "test_conformance[keeps_awkward_strings]":  # It runs each connector once.
+        item.add_marker(pytest.mark.essential)
     if item.get_closest_marker("conformance_slow"):
         item.add_marker(pytest.mark.long)
 

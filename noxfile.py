@@ -1,9 +1,10 @@
 """The repository's tasks. CI and developers run the same commands.
 
-    nox -s tests       the checks that every change must pass
-    nox -s servers     the tests that use real Kafka, PostgreSQL, PgBouncer, MinIO and nginx
-    nox -s demo        a pipeline on real data, with processes killed while it runs
-    nox --list         all sessions
+    nox -s tests             the checks that every change must pass
+    nox -s affected -- REF   all tests of what changed since a commit, including the `long` ones
+    nox -s everything        every test, the crash matrix and the mutants, in shards
+    nox -s demo              a pipeline on real data, with processes killed while it runs
+    nox --list               all sessions
 
 Packages are discovered automatically. A session needs only nox: it installs uv, builds the wheels
 and tests them. Arguments after `--` are passed to the tool that the session runs.
@@ -17,6 +18,7 @@ import json
 import os
 import platform
 import re
+import runpy
 import shutil
 import sys
 import tempfile
@@ -36,24 +38,19 @@ SOURCES = [f"packages/{package}/src" for package in PACKAGES]
 # Test harnesses that ship with the source but not in the wheels.
 HARNESSES = sorted(str(path) for path in ROOT.glob("packages/*/harness"))
 TYPED_TOOLS = ["compat.py", "compatibility", "docs_site.py", "manual.py", "phrases.py", "reruns.py"]
+TYPED_TOOLS += ["affected.py", "shards.py"]
 TYPED = [*SOURCES, *HARNESSES, "tools/reference", *(f"tools/{name}" for name in TYPED_TOOLS)]
 DIST = ROOT / "dist"
-# These tests run simulation seeds, so they count against the simulation's time budget.
-SIMULATIONS = sorted(
-    str(path.relative_to(ROOT))
-    for name in ("testing", "mutants")
-    for path in ROOT.glob(f"packages/*/tests/{name}")
-)
+UNIT = [f"packages/{package}/tests" for package in PACKAGES]
 # Tests the dashboard in a browser. `nox -s browser` runs it.
 DASHBOARD = "integration-tests/test_dashboard.py"
 # These tests open data that earlier releases stored. `nox -s compat` runs them.
 RELEASED = sorted(
     str(path.relative_to(ROOT)) for path in ROOT.glob("integration-tests/test_released*.py")
 )
-# For pytest runs that overlap with others and must not overwrite their cache of failed tests.
-APART = ("-p", "no:cacheprovider")
-# Skips `long` tests and runs fewer Hypothesis examples. The `unit` session runs them in full.
-QUICK = ("-m", "not long", "--hypothesis-profile", "quick")
+# Skips `long` tests, except those that are also `essential`, and runs fewer Hypothesis examples.
+QUICK = ("-m", "essential or not long", "--hypothesis-profile", "quick")
+QUICK_CRASHES = ("keep-after-kill-table", "write-after-pause-postgresql", "commit-before-kill")
 # Require the locked hashes, and install only wheels, so that no third-party build code runs.
 INSTALL_LOCKED = ("pip", "install", "--require-hashes", "--only-binary", ":all:", "--requirement")
 # The packages that have a simulator and mutants, keyed by their command-line name.
@@ -69,37 +66,8 @@ nox.options.sessions = ["tests"]
 nox.options.reuse_existing_virtualenvs = True
 
 
-# Time budgets -------------------------------------------------------------------------------------
-
-# Sized for two slow cores, where unit tests take 8 minutes, simulations 4 and integration tests 8.
-BUDGET_MINUTES = {
-    "static": 4.0,
-    "build and unit": 10.0,
-    "simulation": 9.0,
-    "crash images": 1.5,
-    "compatibility": 3.0,
-    "kubernetes": 2.0,
-    "documentation": 2.0,
-    "integration": 12.0,
-    "browser": 1.0,
-    "crash matrix": 3.0,
-}
-
-
-@contextlib.contextmanager
-def part(session: nox.Session, name: str) -> Iterator[None]:
-    """Time one part of the run, and warn if it exceeds its budget.
-
-    It does not fail, because the same work can take twice as long on a slower machine.
-    """
-    started = time.monotonic()
-    session.log(f"── {name}")
-    yield
-    minutes = (time.monotonic() - started) / 60
-    budget = BUDGET_MINUTES[name]
-    session.log(f"── {name}: {minutes:.1f} of {budget:.1f} minutes")
-    if minutes > budget:
-        session.warn(f"the part {name!r} took {minutes:.1f} minutes; its budget is {budget:.1f}")
+# Tests start hundreds of processes, and pytest rewrites every test module. Both need the cache.
+os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
 
 @contextlib.contextmanager
@@ -120,13 +88,8 @@ def beside(session: nox.Session, *works: Callable[[nox.Session], None]) -> Itera
 
 
 def uv(session: nox.Session, *arguments: str, **options: object) -> None:
-    """Run uv from the session's environment.
-
-    Installed packages are byte-compiled up front, because tests start hundreds of processes and the
-    machine may prevent Python from writing bytecode.
-    """
-    environment = {"UV_COMPILE_BYTECODE": "1"}
-    session.run("uv", *arguments, silent=True, env=environment, **options)  # type: ignore[arg-type]
+    """Run uv from the session's environment."""
+    session.run("uv", *arguments, silent=True, **options)  # type: ignore[arg-type]
 
 
 def install_locked(session: nox.Session) -> None:
@@ -192,7 +155,7 @@ def run_types(session: nox.Session) -> None:
 
 def run_imports(session: nox.Session) -> None:
     session.run("lint-imports")
-    session.run("pytest", "-q", *APART, "tools/tests")
+    session.run("pytest", "-q", "tools/tests")
 
 
 def run_proto(session: nox.Session, *arguments: str) -> None:
@@ -200,13 +163,20 @@ def run_proto(session: nox.Session, *arguments: str) -> None:
     session.run("buf", "lint")
 
 
-def run_static(session: nox.Session) -> None:
-    with part(session, "static"):
-        run_lint(session)
-        session.run("mypy", *TYPED)
-        run_imports(session)
-        session.run("python", "tools/tidy.py")
-        run_proto(session, "--check")
+def check_sources(session: nox.Session) -> None:
+    """Run the static checks that do not need the wheels."""
+    run_lint(session)
+    session.run("python", "tools/tidy.py")
+    run_proto(session, "--check")
+
+
+def check_packages(session: nox.Session) -> None:
+    """Run the checks of the installed wheels that have no timeouts to miss."""
+    session.run("mypy", *TYPED)
+    session.run("lint-imports")
+    session.run("python", "tools/compat.py")
+    run_standalone(session)
+    run_simulations(session, SUITES.values(), "--seeds", "3", "--jobs", "1")
 
 
 RERUN: list[str] = []
@@ -230,11 +200,9 @@ def list_reruns() -> None:
         print("These tests with real processes failed and were rerun:", *RERUN, sep="\n  ")
 
 
-def run_unit(session: nox.Session, *arguments: str) -> None:
+def run_parallel(session: nox.Session, *arguments: str) -> None:
     # Many tests wait for real nodes and services, so use one more worker than there are cores.
-    workers = ("-n", str((os.cpu_count() or 1) + 1), "--dist", "loadfile")
-    tests = [f"packages/{package}/tests" for package in PACKAGES]
-    run_tests(session, *workers, *tests, *arguments)
+    run_tests(session, "-n", str((os.cpu_count() or 1) + 1), "--dist", "loadfile", *arguments)
 
 
 def picked_suites(session: nox.Session) -> tuple[list[str], list[str]]:
@@ -266,25 +234,11 @@ def run_crash_matrix(session: nox.Session, *arguments: str) -> None:
     session.run(*words, env={"PYTHONPATH": "integration-tests"})
 
 
-def run_compat(session: nox.Session) -> None:
-    with part(session, "compatibility"):
-        session.run("python", "tools/compat.py")
-        session.run("pytest", "-q", *APART, "--tb=short", *RELEASED)
-
-
-def run_kubernetes(session: nox.Session, *arguments: str) -> None:
-    """Test the deployment files. Their tools are large, so only this part installs them."""
-    with part(session, "kubernetes"):
-        install_group(session, "kubernetes")
-        run_tests(session, "-o", "cache_dir=.pytest_cache/deploy", "deploy/tests", *arguments)
-
-
 def run_docs(session: nox.Session) -> None:
     """Build the site in build/site/. A broken link or anchor fails the build."""
-    with part(session, "documentation"):
-        install_group(session, "docs")
-        session.run("python", "tools/docs_site.py")
-        session.run("zensical", "build", "--clean", "--strict", env={"NO_COLOR": "1"})
+    install_group(session, "docs")
+    session.run("python", "tools/docs_site.py")
+    session.run("zensical", "build", "--clean", "--strict", env={"NO_COLOR": "1"})
 
 
 def install_browser(session: nox.Session) -> None:
@@ -312,21 +266,17 @@ BROWSERS = ("chromium", "google-chrome")
 FETCH_MAX_S = 45
 
 
-def run_browser(session: nox.Session, *arguments: str) -> None:
-    run_tests(session, DASHBOARD, *arguments)
-
-
-def fetch_servers(session: nox.Session, *arguments: str) -> None:
+def fetch_servers(session: nox.Session) -> None:
     """Fetch the real servers into their cache, outside the timeout of any test."""
-    session.run(
-        "python", "-m", "harness.servers", *arguments, env={"PYTHONPATH": "integration-tests"}
-    )
+    session.run("python", "-m", "harness.servers", env={"PYTHONPATH": "integration-tests"})
 
 
-def run_integration(session: nox.Session, *arguments: str) -> None:
-    # Clusters spend most of their time waiting, so several can run at once.
-    workers = ("-n", str((os.cpu_count() or 1) + 1), "--dist", "loadfile")
-    run_tests(session, *workers, "integration-tests", *arguments)
+def install_everything(session: nox.Session) -> None:
+    """Install the wheels, and the servers and tools that any test needs."""
+    install_wheels(session)
+    install_group(session, "kubernetes")
+    install_browser(session)
+    fetch_servers(session)
 
 
 # Sessions ----------------------------------------------------------------------------------------
@@ -335,32 +285,58 @@ def run_integration(session: nox.Session, *arguments: str) -> None:
 @nox.session
 def tests(session: nox.Session) -> None:
     """Run the checks that every change must pass, from linters to real clusters."""
-    session.install("uv", silent=True)
     install_locked(session)
-    with part(session, "build and unit"):
-        uv(session, "pip", "install", "--no-deps", "--reinstall", *build_wheels(session))
-        run_standalone(session)
-        fetch_servers(session)
-        run_unit(session, *QUICK, *(f"--ignore={path}" for path in SIMULATIONS))
-    # Single-core work overlaps with the simulations, which have no real timeouts to miss.
-    with beside(session, run_static, run_compat):
-        with part(session, "simulation"):
-            workers = ("-n", str(os.cpu_count() or 1), "--dist", "loadfile")
-            run_tests(session, *workers, *QUICK, *SIMULATIONS)
-            run_simulations(session, SUITES.values(), "--seeds", "15")
-        with part(session, "crash images"):
-            run_crash(session)
-        # These run in the foreground so that both threads finish at about the same time.
-        run_kubernetes(session, "-m", "not long")
-        run_docs(session)
-        install_browser(session)
-    with part(session, "integration"):
-        apart = [f"--ignore={path}" for path in (*RELEASED, DASHBOARD)]
-        run_integration(session, "-m", "not long", *apart)
-    with part(session, "browser"):
-        run_browser(session, "-m", "not long")
-    with part(session, "crash matrix"):
-        run_crash_matrix(session, "--quick")
+    with beside(session, install_browser, check_sources):
+        wheels = build_wheels(session)
+    uv(session, "pip", "install", "--no-deps", "--reinstall", *wheels)
+    selection = (*QUICK, *UNIT, "integration-tests", "tools/tests")
+    with beside(session, check_packages):
+        with beside(session, fetch_servers):
+            # This fills the bytecode cache once. Otherwise every worker would compile every test.
+            session.run("pytest", "--collect-only", "-qq", *selection, silent=True)
+        run_parallel(session, *selection)
+    run_crash_matrix(session, *QUICK_CRASHES)
+
+
+@nox.session
+def affected(session: nox.Session) -> None:
+    """Run all tests of what changed since a commit, and of what depends on it: `-- REF`."""
+    if not session.posargs:
+        session.error("name the commit to compare with, as in `nox -s affected -- origin/main`")
+    commit, *options = session.posargs
+    files = str(session.run("python", "tools/affected.py", commit, silent=True)).split()
+    if not files:
+        session.skip(f"no test depends on a change since {commit}")
+    install_everything(session)
+    run_parallel(session, *files, *options)
+
+
+@nox.session
+def everything(session: nox.Session) -> None:
+    """Run every test, the crash matrix and the mutants: `-- [SHARD...]`, or `-- --list`."""
+    shards = runpy.run_path(str(ROOT / "tools" / "shards.py"))["SHARDS"]
+    if session.posargs == ["--list"]:
+        publish("shards", list(shards))
+        return
+    if unknown := set(session.posargs) - set(shards):
+        session.error(f"unknown shard {min(unknown)!r}; choose from {', '.join(shards)}")
+    install_everything(session)
+    search_path = {"PYTHONPATH": os.pathsep.join(["integration-tests", *HARNESSES])}
+    results = []
+    for name in session.posargs or shards:
+        started, result = time.monotonic(), "passed"
+        try:
+            if files := shards[name].files():
+                run_parallel(session, *files)
+            for command in shards[name].commands:
+                session.run("python", *command.split(), env=search_path)
+        except CommandFailed:
+            result = "failed"
+        results.append((name, result, (time.monotonic() - started) / 60))
+    for name, result, minutes in results:
+        session.log(f"{name:20} {result} in {minutes:4.1f} minutes")
+    if failed := [name for name, result, _ in results if result == "failed"]:
+        session.error(f"to repeat the failed shards: nox -s everything -- {' '.join(failed)}")
 
 
 def run_standalone(session: nox.Session) -> None:
@@ -429,7 +405,7 @@ def minimums(session: nox.Session) -> None:
         "boto3",
         "pandas",
     )
-    run_unit(session, *session.posargs)
+    run_parallel(session, *UNIT, *session.posargs)
 
 
 @nox.session
@@ -463,7 +439,9 @@ def tidy(session: nox.Session) -> None:
 def compat(session: nox.Session) -> None:
     """Check compatibility with the APIs and stored data of earlier releases."""
     install_wheels(session)
-    run_compat(session)
+    session.run("python", "tools/compat.py")
+    fetch_servers(session)
+    run_parallel(session, *RELEASED)
 
 
 @nox.session
@@ -570,7 +548,8 @@ def coverage(session: nox.Session) -> None:
 def kubernetes(session: nox.Session) -> None:
     """Test the Helm chart, the plain manifests and their documentation, without a cluster."""
     install_wheels(session)
-    run_kubernetes(session, *session.posargs)
+    install_group(session, "kubernetes")
+    run_tests(session, "deploy/tests", *session.posargs)
 
 
 @nox.session
@@ -610,7 +589,7 @@ def integration(session: nox.Session) -> None:
     """Run the integration tests on clusters of real processes; `-- -k NAME` selects tests."""
     install_wheels(session)
     fetch_servers(session)
-    run_integration(session, *session.posargs)
+    run_parallel(session, "integration-tests", *session.posargs)
 
 
 @nox.session
@@ -618,9 +597,8 @@ def servers(session: nox.Session) -> None:
     """Run the tests that use real servers such as Kafka, and the broker crash cases."""
     install_wheels(session)
     install_browser(session)
-    fetch_servers(session, "--long")
-    run_unit(session, "-m", "servers")
-    run_integration(session, "-m", "servers")
+    fetch_servers(session)
+    run_parallel(session, "-m", "servers", *UNIT, "integration-tests")
     run_crash_matrix(session, "--kafka", "--quick")
 
 
@@ -629,7 +607,7 @@ def browser(session: nox.Session) -> None:
     """Test the dashboard in a browser; `-- -k pictures --rewrite` updates the screenshots."""
     install_wheels(session)
     install_browser(session)
-    run_browser(session, *session.posargs)
+    run_tests(session, DASHBOARD, *session.posargs)
 
 
 @nox.session(name="crash-matrix")
@@ -679,8 +657,12 @@ def demo(session: nox.Session) -> None:
 @nox.session
 def matrix(session: nox.Session) -> None:
     """Print the unit sessions as JSON, for the CI workflow's matrix."""
-    names = [f"unit-{python}({package})" for python in PYTHONS for package in PACKAGES]
-    line = "sessions=" + json.dumps(names)
+    publish("sessions", [f"unit-{python}({name})" for python in PYTHONS for name in PACKAGES])
+
+
+def publish(key: str, names: list[str]) -> None:
+    """Print a list as JSON, and make it an output of the workflow's step if there is one."""
+    line = f"{key}={json.dumps(names)}"
     print(line)
     if output := os.environ.get("GITHUB_OUTPUT"):
         with Path(output).open("a") as file:

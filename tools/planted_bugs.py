@@ -24,6 +24,7 @@ key, for example), or if the seed also fails without the patch.
 
 from __future__ import annotations
 
+import importlib.util
 import os
 import re
 import shutil
@@ -153,7 +154,8 @@ def plant(bug: PlantedBug, folder: Path) -> None:
     patched = patch(bug)
     source, module = _target(bug)
     copy = folder / source.name
-    shutil.copytree(source, copy, ignore=shutil.ignore_patterns("__pycache__"))
+    shutil.copytree(source, copy)  # With its bytecode, so that only the patched module compiles.
+    Path(importlib.util.cache_from_source(str(copy / module))).unlink(missing_ok=True)
     (copy / module).write_text(patched)
 
 
@@ -219,7 +221,7 @@ def _test(bug: PlantedBug, folder: Path, tests: Path) -> Find | None:
 
 def _run(folder: Path, module: str, *arguments: str) -> subprocess.CompletedProcess[str]:
     search_path = os.pathsep.join(map(str, [folder, *_HARNESSES]))
-    environment = {**os.environ, "PYTHONPATH": search_path, "PYTHONDONTWRITEBYTECODE": "1"}
+    environment = {**os.environ, "PYTHONPATH": search_path}
     return subprocess.run(
         (sys.executable, "-m", module, *arguments),
         env=environment,

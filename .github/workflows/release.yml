@@ -6,6 +6,10 @@ on:
     tags: ["conveyor-*-v*"]
 permissions: {}
 jobs:
+  everything:
+    permissions:
+      contents: read
+    uses: ./.github/workflows/everything.yml
   build:
     runs-on: ubuntu-latest
     permissions:
@@ -47,8 +51,8 @@ jobs:
           name: dist-${{ matrix.runner }}
           path: dist/
   publish:
-    needs: [build, platforms]
-    if: ${{ !cancelled() && needs.build.result == 'success' && needs.platforms.result != 'failure' }}
+    needs: [everything, build, platforms]
+    if: ${{ !cancelled() && needs.everything.result == 'success' && needs.build.result == 'success' && needs.platforms.result != 'failure' }}
     runs-on: ubuntu-latest
     environment: pypi
     permissions:

@@ -11,12 +11,14 @@ ROOT = Path(__file__).resolve().parents[2]
 
 def test_integration_tests_have_what_they_skip_without() -> None:
     """They need root, the first release's commit, and an API server."""
-    jobs = yaml.safe_load((ROOT / ".github" / "workflows" / "ci.yml").read_text())["jobs"]
-    for name in ("tests", "integration"):
-        assert jobs[name]["steps"][0]["with"]["fetch-depth"] == 0
-    *before, last = (step.get("run", "") for step in jobs["integration"]["steps"])
+    workflows = ROOT / ".github" / "workflows"
+    tests = yaml.safe_load((workflows / "ci.yml").read_text())["jobs"]["tests"]
+    shard = yaml.safe_load((workflows / "everything.yml").read_text())["jobs"]["shard"]
+    for job in (tests, shard):
+        assert job["steps"][0]["with"]["fetch-depth"] == 0
+    *before, last = (step.get("run", "") for step in shard["steps"])
     assert last.startswith("sudo ")
-    assert last.endswith("nox -s integration")
+    assert "nox -s everything" in last
     assert any("kubernetes-server" in command for command in before)
 
 

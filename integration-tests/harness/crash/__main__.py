@@ -121,12 +121,17 @@ def _arguments() -> argparse.Namespace:
         action="store_true",
         help=f"only the {len(KAFKA)} that write to Kafka; with --quick, {len(KAFKA_QUICK)} of them",
     )
+    parser.add_argument(
+        "--part", type=int, nargs=2, default=(1, 1), metavar=("I", "N"), help="only part I of N"
+    )
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the outcomes to FILE")
     parser.add_argument("--keep", type=Path, metavar="DIR", help="keep logs and counts in DIR")
     parser.add_argument(
         "--jobs", type=int, default=AT_A_TIME, help="concurrent cases (%(default)s)"
     )
     arguments = parser.parse_args()
+    if not 1 <= arguments.part[0] <= arguments.part[1]:
+        parser.error("--part I N needs an I from 1 to N")
     for name in arguments.cases:
         if name not in NAMED:
             parser.error(f"there is no case {name!r}; there are {', '.join(NAMED)}")
@@ -142,6 +147,8 @@ def main() -> int:
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     full, quick = (KAFKA, KAFKA_QUICK) if arguments.kafka else (CASES, QUICK)
     cases = arguments.cases or (quick if arguments.quick else full)
+    part, parts = arguments.part
+    cases = cases[part - 1 :: parts]
     began = time.monotonic()
     with tempfile.TemporaryDirectory() as temporary:
         folder = arguments.keep or Path(temporary)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 import sys
 
 from harness.servers import (
@@ -28,23 +27,17 @@ SERVERS = {
     "MySQL or MariaDB": mysql.version,
     "MinIO": minio.version,
     "nginx": nginx.version,
-}
-QUEUES = {
     "NATS": nats.version,
     "RabbitMQ": rabbitmq.version,
     "Redis": redis.version,
     "Mosquitto": mosquitto.version,
 }
-"""Only `long` tests use these."""
 
 
 def main() -> int:
     """Return the exit code: 1 if a server is required and unavailable."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--long", action="store_true", help="Also fetch the message queues.")
-    servers = SERVERS | QUEUES if parser.parse_args().long else SERVERS
     is_complete = True
-    for name, version in servers.items():
+    for name, version in SERVERS.items():
         try:
             print(name, version(), flush=True)
         except ServerUnavailableError as error:
