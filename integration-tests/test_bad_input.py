@@ -168,6 +168,7 @@ async def world(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[World
         yield World(deployment, directory)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("case", CASES, ids=[case.name for case in CASES])
 async def test_a_bad_service_costs_its_own_records_and_nothing_else(
     world: World, case: Case
@@ -228,6 +229,7 @@ async def test_a_refused_manifest_says_why_and_changes_nothing(
     assert await world.deployment.phase("beside-a-bad-one") == ""
 
 
+@pytest.mark.long
 async def test_everything_else_goes_on(world: World) -> None:
     """After all the bad input, no process has died and a new pipeline completes."""
     await world.deployment.apply(LATER.manifest)

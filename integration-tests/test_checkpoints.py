@@ -59,6 +59,7 @@ async def killed_while_it_rests(running: Deployment, *words: str) -> None:
     await command.wait()
 
 
+@pytest.mark.long
 async def test_a_pipeline_goes_back_to_a_checkpoint(tmp_path: Path) -> None:
     """A restore resets the state and offsets, and removes a stage that was added later."""
     saved = tmp_path / "saved"

@@ -83,6 +83,7 @@ async def test_killing_leader_and_follower_loses_nothing(tmp_path: Path) -> None
         await writer.nothing_is_lost()
 
 
+@pytest.mark.long
 async def test_killing_all_three_at_once_loses_nothing(tmp_path: Path) -> None:
     """All acknowledged commands are there after the whole cluster was killed and started."""
     async with deployed(tmp_path) as deployment:
@@ -96,6 +97,7 @@ async def test_killing_all_three_at_once_loses_nothing(tmp_path: Path) -> None:
         await writer.write(5)
 
 
+@pytest.mark.long
 async def test_a_wedged_follower_catches_up_by_snapshot(tmp_path: Path) -> None:
     """A frozen follower whose next entry is compacted away gets the leader's snapshot."""
     settings = {"CONVEYOR_CLUSTER__SNAPSHOT_INTERVAL": "50"}

@@ -245,6 +245,7 @@ async def test_what_is_wrong_stands_first_and_is_reached_by_keyboard(page: Any) 
     await page.get_by_role("table", name="Edges").wait_for()
 
 
+@pytest.mark.long
 async def test_every_page_fits_a_phone_and_is_dark_at_night(page: Any) -> None:
     """No page scrolls horizontally."""
     brightness = "parseInt(getComputedStyle(document.body).backgroundColor.slice(4))"
@@ -291,6 +292,7 @@ async def test_a_stage_that_keeps_up_shows_its_rate(page: Any) -> None:
     await page.locator(".stage.sink .figures", has_text="stuck for").wait_for()
 
 
+@pytest.mark.long
 @pytest.mark.servers
 async def test_login_actions_and_updates_work_behind_nginx(tmp_path: Path, browser: Any) -> None:
     """Covers TLS, a host name, a path prefix, the proxy's own login and the cluster's pass."""
@@ -352,6 +354,7 @@ async def test_records_are_seen_as_they_pass(page: Any) -> None:
     await page.get_by_role("alert").get_by_text("invalid filter").wait_for()
 
 
+@pytest.mark.long
 async def test_dead_letters_are_looked_at_dropped_and_redriven(watched: Shop, page: Any) -> None:
     """Drops one, redrives several, and redrives the rest once the service is fixed."""
     await go(page, "/pipelines/default/returns/validated/letters")
@@ -391,6 +394,7 @@ async def test_dead_letters_are_looked_at_dropped_and_redriven(watched: Shop, pa
     assert "no dead letters" in (await watched.running.said("dlq", "ls", "returns"))[1]
 
 
+@pytest.mark.long
 async def test_a_deploy_appears_in_the_manifest_and_the_charts(watched: Shop, page: Any) -> None:
     """The charts zoom together, and show the hour or the day."""
     await watched.running.apply_documents(SIMPLE % ("refunds", "priced, fraud-check", "alerts"))
@@ -409,6 +413,7 @@ async def test_a_deploy_appears_in_the_manifest_and_the_charts(watched: Shop, pa
     await page.get_by_text("One point every 5 min").wait_for()
 
 
+@pytest.mark.long
 async def test_routers_die_while_somebody_looks(watched: Shop, page: Any) -> None:
     """Kills the leader and then the page's own router, after which the page offers another."""
     running = watched.running

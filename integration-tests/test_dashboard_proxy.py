@@ -23,6 +23,7 @@ VARIANTS = {
 }
 
 
+@pytest.mark.long
 async def test_pages_streams_and_actions_pass_and_other_sites_do_not(tmp_path):
     proxy = DashboardProxy(tmp_path)
     async with deployed(tmp_path, 1, router_environment=proxy.settings) as running:

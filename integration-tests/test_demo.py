@@ -18,6 +18,7 @@ JANUARY_WITH_DEPARTURE = 26_483
 JANUARY = 27_004
 
 
+@pytest.mark.long
 def test_one_month_loses_nothing(tmp_path: Path) -> None:
     """Every flight of January that departed is in the table, with the right values."""
     command = [sys.executable, str(DEMO), "--json", "--months", "1", "--out", str(tmp_path)]

@@ -208,6 +208,7 @@ def with_services(pods: Pods) -> tuple[Data, Path]:
     return sidecar, output
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_routers_and_sidecars_find_each_other_and_get_ready(pods: Pods) -> None:
     """The manifests' names, secrets and probes yield a working cluster.

@@ -33,6 +33,7 @@ def service_sockets(project: Path) -> list[str]:
     return []
 
 
+@pytest.mark.long
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize(
     "flags", [(), pytest.param(("--processes",), marks=pytest.mark.long)], ids=["one", "several"]
@@ -94,6 +95,7 @@ run()
 """
 
 
+@pytest.mark.long
 @pytest.mark.timeout(120)
 def test_an_exactly_once_pipeline_waits_for_the_first_file(tmp_path: Path) -> None:
     """An empty inbox is valid: the pipeline is neither rejected nor completed."""

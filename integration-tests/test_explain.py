@@ -144,6 +144,7 @@ async def check_rows(shop: Shop) -> None:
     assert shop.rows("prices") == [(row, f"Decimal('{PRICE}')") for row in (0, 1, 2, 3, 5)]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("workers", ["1", pytest.param("2", marks=pytest.mark.long)])
 async def test_records_are_explained_edited_and_redriven(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, workers: str

@@ -93,6 +93,7 @@ class Inquirer:
             assert found.complete, found
 
 
+@pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seeds", [15, pytest.param(200, marks=pytest.mark.long)])
 def test_explanations_agree_with_the_ledger(monkeypatch: pytest.MonkeyPatch, seeds: int) -> None:

@@ -142,6 +142,7 @@ def java(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
     return ["java", "-jar", str(directory / "target" / "shop.jar")]
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_orders_go_through_node_and_python(tmp_path: Path, node_example: Path) -> None:
     """A pushed record is in the journal when `push` returns, even if a sidecar is killed."""
@@ -383,6 +384,7 @@ def skipped_checks(command: Sequence[str], directory: Path) -> set[str]:
     return {f"{one['kind']} {one['check']}" for one in checks if one["verdict"] != "passed"}
 
 
+@pytest.mark.long
 def test_check_service_passes_the_node_transform(tmp_path: Path, node_example: Path) -> None:
     assert not skipped_checks(["node", str(node_example / "priced.js")], tmp_path)
 

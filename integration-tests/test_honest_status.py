@@ -27,6 +27,7 @@ PIPELINES = "".join(
 SETTINGS = {"HEARTBEAT_INTERVAL_SECS": "0.5", "CONVEYOR_DISCOVERY__INTERVAL_MS": "500"}
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 @pytest.mark.timeout(300)
 async def test_status_does_not_reassure_falsely(tmp_path):

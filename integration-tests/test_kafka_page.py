@@ -3,6 +3,7 @@
 import re
 from pathlib import Path
 
+import pytest
 from harness.servers import kafka_clients as clients
 from harness.servers.kafka_security import PASSWORD
 
@@ -11,6 +12,7 @@ from conveyor_sdk.testing import run_pipeline, source_of
 PAGE = Path(__file__).parents[1] / "docs" / "kafka.md"
 
 
+@pytest.mark.long
 def test_the_samples_copy_a_topic_and_log_in(kafka, monkeypatch):
     orders, sales = (clients.make_topic(kafka.servers, clients.unique(one)) for one in "ab")
     clients.produce(kafka.servers, orders, [b'{"product":"tea"}'])

@@ -17,6 +17,7 @@ spec: {source: original, sink: copy, delivery: exactly-once}
 """
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 @pytest.mark.timeout(300)
 async def test_a_position_survives_retention_and_detects_a_recreated_topic(kafka, tmp_path):

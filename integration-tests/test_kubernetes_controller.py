@@ -25,6 +25,7 @@ async def status(api: KubernetesApi, version: int) -> dict[str, Any]:
             await asyncio.sleep(0.05)
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_it_mirrors_pipelines_and_may_be_restarted(tmp_path: Path) -> None:
     """The controller uses TLS and its token, and applies changes made while it was down."""

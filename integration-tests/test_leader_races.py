@@ -121,6 +121,7 @@ async def leases_of(store: DirectoryStore) -> list[tuple[int, str]]:
     return [(lease.token, lease.incarnation) for lease in found if lease]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("count", "seconds"), [(6, 6.0), pytest.param(16, 60.0, marks=pytest.mark.long)]
 )

@@ -111,6 +111,7 @@ async def ended(calls: list[Awaitable[object]]) -> list[object]:
     return list(await asyncio.gather(*calls, return_exceptions=True))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("count", "bound_s"),
     [
@@ -236,6 +237,7 @@ async def test_who_connects_and_says_nothing_is_cut_off(router: SecuredRouter, s
             writer.close()
 
 
+@pytest.mark.long
 async def test_a_quick_script_waits_and_comes_through(tmp_path: Path) -> None:
     """The CLI's client waits for the retry delay that the router requests."""
     environment = {"CONVEYOR_GRPC__CALLER_REQUESTS_PER_SEC": "20"}
@@ -249,6 +251,7 @@ async def test_a_quick_script_waits_and_comes_through(tmp_path: Path) -> None:
         assert "operator ann exceeds 20 requests per second" in refused[0]
 
 
+@pytest.mark.long
 async def test_a_sidecar_with_a_thousand_stages_meets_no_limit(router: SecuredRouter) -> None:
     """Heartbeats that report a thousand stages are accepted."""
     stages = [

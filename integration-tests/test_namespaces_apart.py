@@ -154,6 +154,7 @@ async def settled(admin: RouterAdminClient, request: Any, response: str) -> None
                 await asyncio.sleep(0.02)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("who", ASKING, ids=str)
 async def test_what_is_elsewhere_and_what_is_not_are_answered_alike(
     router: SecuredRouter, who: Principal
@@ -196,6 +197,7 @@ LEAVING = frozenset({"Revoke", "Renew"})
 """These RPCs would change the caller's identity."""
 
 
+@pytest.mark.long
 async def test_a_pipeline_that_waits_does_not_say_who_has_its_service(
     router: SecuredRouter,
 ) -> None:

@@ -105,6 +105,7 @@ async def test_what_a_client_does_not_learn_is_recorded_as_unknown() -> None:
     assert operation.returned is None
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_histories_under_harm_are_linearizable(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]

@@ -121,6 +121,7 @@ def page(port: int, path: str) -> bytes:
         return answer.read()
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 @pytest.mark.timeout(240)
 async def test_no_secret_is_where_it_need_not_be(tmp_path: Path, bucket: str) -> None:

@@ -15,6 +15,7 @@ def page(name: str) -> str:
     return (ROOT / "docs" / f"{name}.md").read_text()
 
 
+@pytest.mark.long
 @pytest.mark.timeout(300)
 def test_a_cluster_is_formed_fixed_restored_and_upgraded(tmp_path: Path) -> None:
     """The other pages use the cluster that cluster.md starts, so they run before it is stopped."""

@@ -53,6 +53,7 @@ async def run_samples(directory: Path, endpoints: str) -> str:
     return output.decode()
 
 
+@pytest.mark.long
 async def test_a_script_operates_a_pipeline(tmp_path: Path) -> None:
     """The samples succeed. A rejected apply and a failed switch then raise errors with results."""
     for name, text in VERSIONS.items():

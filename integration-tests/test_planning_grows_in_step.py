@@ -1,11 +1,13 @@
 """Ten times the planner's input costs at most eleven times the work."""
 
+import pytest
 from control import planning
 
 MOST = 11.0
 """A little more than ten, because sorting and larger numbers cost more."""
 
 
+@pytest.mark.long
 def test_planning_grows_in_step() -> None:
     """Work is counted in function calls, so CPU caches and machine load do not affect it."""
     rows = [

@@ -48,6 +48,7 @@ async def first_line(process: LocalProcess) -> str:
     return str(json.loads(process.log.read_text().splitlines()[0])["event"])
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_the_sample_runs_as_it_stands(pods: Pods, tmp_path: Path) -> None:
     """Services on the same port in two pods form a pipeline, with only the router set insecure.
@@ -75,6 +76,7 @@ async def test_the_sample_runs_as_it_stands(pods: Pods, tmp_path: Path) -> None:
     )
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_sidecar_opens_itself_only_where_its_user_left_that_to_the_routers(
     pods: Pods,

@@ -22,6 +22,7 @@ SHOP = """CREATE TABLE orders (id int PRIMARY KEY); CREATE TABLE customers (id i
 INSERT INTO orders VALUES (1), (2)"""
 
 
+@pytest.mark.essential
 @pytest.mark.long
 @pytest.mark.servers
 @pytest.mark.timeout(300)

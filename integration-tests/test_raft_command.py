@@ -57,6 +57,7 @@ def data(result: Any) -> dict[str, Any]:
     return found
 
 
+@pytest.mark.long
 def test_the_cluster_is_seen_whole_from_any_node(run: Any, processes: Any) -> None:
     """One endpoint gives the whole cluster's status as a table or JSON, including lost nodes."""
     endpoint = processes.addresses[2]
@@ -109,6 +110,7 @@ def run_any(run: Any, *words: str) -> str:
         return str(error)
 
 
+@pytest.mark.long
 def test_a_backup_travels_and_comes_back(run: Any, processes: Any, tmp_path: Path) -> None:
     """A backup is taken from any node, verified, listed, restored after a prompt, and deleted."""
     endpoint, file = processes.addresses[1], tmp_path / "monday.backup"
@@ -151,6 +153,7 @@ def test_a_backup_travels_and_comes_back(run: Any, processes: Any, tmp_path: Pat
     assert "download the backup again" in run("verify", file, code=1).stderr
 
 
+@pytest.mark.long
 def test_a_lost_majority_is_recovered(run: Any, processes: Any, tmp_path: Path) -> None:
     """One survivor continues alone with all its data, and a former member is rejected."""
     survivor = processes.folder / "1"
@@ -182,6 +185,7 @@ def test_a_lost_majority_is_recovered(run: Any, processes: Any, tmp_path: Path) 
     assert processes.keys(1) == ["afterwards", "agreed", "first"]
 
 
+@pytest.mark.long
 def test_a_new_cluster_is_made_of_a_backup(run: Any, processes: Any, tmp_path: Path) -> None:
     """Three directories restored from one backup form a working cluster."""
     file = tmp_path / "monday.backup"

@@ -111,6 +111,7 @@ async def started(directory: Path) -> AsyncIterator[Shop]:
         yield shop
 
 
+@pytest.mark.long
 async def test_renamed_stages_give_the_same_result(tmp_path: Path) -> None:
     """Results are unchanged by two renames with records in flight and earlier dead letters."""
     (tmp_path / "broken").touch()

@@ -60,6 +60,7 @@ async def dead_letters(running, name):
     return sum(group["letters"] for group in groups)
 
 
+@pytest.mark.long
 async def test_a_redrive_after_a_successful_replay_changes_nothing(tmp_path):
     """The bug is in a stateless transform, in a stateful one, or in the sink."""
     async with services(tmp_path) as running:
@@ -99,6 +100,7 @@ async def test_a_stateful_filter_loses_nothing_without_stable_offsets(tmp_path):
         )
 
 
+@pytest.mark.long
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize(
     ("files", "lines"), [(80, 100), pytest.param(10_000, 3, marks=pytest.mark.long)]

@@ -117,6 +117,7 @@ def started(project: Path) -> Iterator[LocalProcess]:
         process.stop(90)
 
 
+@pytest.mark.long
 def test_the_second_run_reads_only_what_is_new(project: Path) -> None:
     """One file grows, one arrives and one is archived. A dead letter changes the exit code."""
     append(project / "inbox/sunday", "c ")

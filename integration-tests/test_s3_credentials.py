@@ -167,6 +167,7 @@ def assert_all_write(home, server, query=""):
     assert all(part in keys for part in ("control/key-", "objects/rows-", "delta/part-"))
 
 
+@pytest.mark.long
 def test_the_environment_overrides_the_profile_and_the_url_both(home, server, monkeypatch):
     (home / ".aws/config").write_text("[default]\naws_access_key_id=a\naws_secret_access_key=b\n")
     issued = temporary(server)
@@ -239,6 +240,7 @@ def test_expiring_credentials_are_renewed_without_a_restart(home, server, profil
     assert [write() for write in running] == [None] * 3
 
 
+@pytest.mark.long
 def test_the_command_line_uses_the_profile(home, server, profile):
     profile(ROOT_KEYS)
     program = Path(sys.executable).with_name("conveyor")

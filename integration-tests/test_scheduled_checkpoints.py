@@ -84,6 +84,7 @@ async def restore_and_finish(running: Deployment, table: sqlite3.Connection, loc
     assert_once(table, offsets_of(json.loads(described)), ends)
 
 
+@pytest.mark.long
 async def test_a_schedule_recovers_from_an_unusable_directory(tmp_path: Path) -> None:
     location = tmp_path / "checkpoints"
     location.touch()

@@ -92,6 +92,7 @@ def captured(host: Host) -> Iterator[bytearray]:
         wire.close()
 
 
+@pytest.mark.long
 @pytest.mark.timeout(300)
 def test_a_cluster_secures_itself(machines: Machines, tmp_path: Path) -> None:
     """No certificate is made by hand, no record is readable on the network, and a client without a

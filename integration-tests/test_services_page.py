@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+import pytest
 from harness.typed_pages import ROOT, free_base, section, type_in
 
 CHECK = """
@@ -16,6 +17,7 @@ $ python -c 'from shop import shop; print(*shop.execute("SELECT product, total F
 """
 
 
+@pytest.mark.long
 def test_the_shop_runs_next_to_a_sidecar(tmp_path: Path) -> None:
     """The test uses free ports in place of the defaults."""
     page = (ROOT / "docs" / "services.md").read_text()

@@ -76,6 +76,7 @@ def differences(record: dict[str, Any]) -> list[tuple[str | None, ...]]:
     return [tuple(one.values()) for one in record["differences"]]
 
 
+@pytest.mark.long
 async def test_differences_are_listed_by_record_and_field(tmp_path: Path) -> None:
     async with started(tmp_path) as running:
         await apply(running, "same", {"share": "25%"})

@@ -111,6 +111,7 @@ def test_router_settings_have_the_documented_defaults() -> None:
     assert (grpc.max_message_size, grpc.keepalive_interval_secs) == (16_777_216, 30)
 
 
+@pytest.mark.long
 def test_programs_document_their_flags_and_variables() -> None:
     """`--help` names everything that the specification names."""
     router = subprocess.run(

@@ -84,6 +84,7 @@ def test_dangerous_calls_are_refused_where_callers_are_judged() -> None:
         assert (row, rule) in found, f"{line!r} is not refused"
 
 
+@pytest.mark.long
 def test_importing_reaches_nobody_and_starts_nothing() -> None:
     """No module of any package opens a socket or begins a process when it is imported."""
     names = [package.replace("-", "_") for package in PACKAGES]

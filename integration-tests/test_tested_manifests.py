@@ -108,6 +108,7 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Project:
     return Project(tmp_path)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "stage",
     [one if one == "priced" else pytest.param(one, marks=pytest.mark.long) for one in MISTAKES],

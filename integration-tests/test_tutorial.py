@@ -104,6 +104,7 @@ class Reader:
                 self.dev.kill()
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not shutil.which("sqlite3"), reason="sqlite3 is not installed")
 @pytest.mark.timeout(240)
 def test_the_tutorial_can_be_followed(tmp_path: Path) -> None:

@@ -36,6 +36,7 @@ def written(directory):
     return sorted(rows, key=lambda row: row["id"])
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_values_arrive_with_their_types(tmp_path: Path) -> None:
     """Types survive from CSV, pandas and `conveyor push` into Parquet and gzip objects."""

@@ -68,6 +68,7 @@ def table_at(path):
     return lambda: sorted(json.loads(row) for (row,) in query("SELECT * FROM results"))
 
 
+@pytest.mark.long
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize("kills", [False, pytest.param(True, marks=pytest.mark.long)])
 async def test_each_result_is_right_and_written_once(tmp_path, kills):

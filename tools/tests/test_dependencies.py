@@ -68,6 +68,7 @@ def test_dependencies_point_downwards(package: str) -> None:
     assert all(layer(other) < layer(package) for other in declared(package))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("package", PACKAGES)
 def test_what_is_imported_is_declared_and_what_is_declared_is_imported(package: str) -> None:
     assert declared(package) == imported(package)

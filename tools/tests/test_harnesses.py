@@ -84,6 +84,7 @@ def test_a_harness_imports_only_what_its_package_depends_on(harness: Path) -> No
     assert ours <= {harness.name, *allowed}
 
 
+@pytest.mark.long
 @each_shim
 @pytest.mark.parametrize("place", ["editable", "checkout", "sdist", "PYTHONPATH"])
 def test_a_shim_starts_its_harness(shim: Path, place: str, tmp_path: Path) -> None:

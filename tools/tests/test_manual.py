@@ -57,6 +57,7 @@ def completed(text: str) -> str:
     return yaml.safe_dump({**STAGE, "spec": part})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", examples())
 def test_every_example_is_a_manifest(name: str, tmp_path: Path) -> None:
     """Each example passes the JSON Schema and loads without warnings."""
@@ -99,6 +100,7 @@ def test_a_service_reads_its_config_as_shown() -> None:
     assert run.written == [{"price": 4.27, "currency": "EUR"}]
 
 
+@pytest.mark.long
 def test_the_reference_pages_match_the_code() -> None:
     """If this fails, run `python tools/manual.py`."""
     command = [sys.executable, str(ROOT / "tools" / "manual.py"), "--check"]

@@ -74,6 +74,7 @@ def run(tmp_path):
     return run_tests
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("workers", ["0", "1"])
 def test_a_marked_test_is_rerun_and_listed_last(run, tmp_path, workers):
     code, attempts, lines = run("sound disturbed", "-n", workers)
@@ -122,6 +123,7 @@ def test_a_marked_test_has_to_pass_its_only_rerun(run, name):
     assert run(name)[:2] == (1, [name, name])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("name", "workers"), [("racy", "0"), ("racy", "1"), ("crashing", "1")])
 def test_an_unmarked_failure_fails_the_run_without_any_rerun(run, name, workers):
     assert run(f"disturbed {name}", "-n", workers)[:2] == (1, sorted(["disturbed", name]))

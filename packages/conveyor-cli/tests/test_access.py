@@ -49,6 +49,7 @@ async def conveyor(command: str, exit_code: int = 0) -> Result:
     return result
 
 
+@pytest.mark.long
 async def test_revoke_succeeds_only_for_an_identity_that_access_lists(
     router: IssuingRouter, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -57,6 +57,7 @@ def files(directory: str = ".") -> set[str]:
     return {one.name for one in Path(directory).iterdir()}
 
 
+@pytest.mark.long
 @pytest.mark.timeout(300)
 async def test_only_the_right_passphrase_restores_the_authority(
     router: IssuingRouter, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -105,6 +106,7 @@ async def test_only_the_right_passphrase_restores_the_authority(
     assert "--data-dir" in running_restore_warning(read_header(Path("b")), Path("other"))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("variable", "value"), [(VARIABLE, "the next passphrase"), (f"{VARIABLE}_FILE", "wrong")]
 )
@@ -142,6 +144,7 @@ async def test_the_cluster_word_tells_restores_of_one_backup_apart(tmp_path: Pat
     await conveyor("restore b --cluster-word drill", 2)
 
 
+@pytest.mark.long
 async def test_a_backup_without_the_authority_says_so(router: IssuingRouter) -> None:
     assert MISSING in (await conveyor(f"backup kept/ {IDENTITY}")).stderr
     await conveyor(f"backup kept/ {IDENTITY} --passphrase-file right")

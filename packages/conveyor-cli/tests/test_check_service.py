@@ -22,6 +22,7 @@ def test_an_invalid_option_is_a_usage_error(arguments: list[str], message: str) 
     assert message in result.output
 
 
+@pytest.mark.long
 def test_an_unreachable_service_is_unavailable() -> None:
     result = CliRunner().invoke(cli, ["--timeout", "0.1", "check-service", "unix:none"])
     assert result.exit_code == 4

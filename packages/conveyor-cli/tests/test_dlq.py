@@ -124,6 +124,7 @@ def holders(endpoint: str, deployed: object) -> Iterator[dict[str, Letters]]:
         server.stop(None)
 
 
+@pytest.mark.long
 def test_groups_of_all_sidecars_are_one_and_who_is_away_is_named(
     holders: dict[str, Letters], run: Run
 ) -> None:
@@ -219,6 +220,7 @@ def test_dropping_asks_or_is_told(holders: dict[str, Letters], run: Run) -> None
     assert holders["sidecar-b"].numbers == [3]
 
 
+@pytest.mark.long
 def test_what_comes_while_somebody_is_asked_is_not_dropped(
     holders: dict[str, Letters], endpoint: str
 ) -> None:

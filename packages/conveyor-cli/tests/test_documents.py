@@ -76,6 +76,7 @@ def test_apply_is_all_or_nothing(run: Run, data: Data, clean: Path) -> None:
     assert data("get", "documents")["items"] == []
 
 
+@pytest.mark.long
 def test_what_is_too_much_is_told_at_once(run: Run, tmp_path: Path) -> None:
     """The error gives the size and the limit, and nothing is sent."""
     for number in range(50):

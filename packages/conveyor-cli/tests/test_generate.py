@@ -51,6 +51,7 @@ def generate(platform: str, *options: str, code: int = 0) -> Result:
     return result
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("platform", ["systemd", "compose", "kubernetes"])
 def test_the_output_has_no_secret_and_names_no_conveyor_package(platform: str) -> None:
     Path("alias").symlink_to(".env")
@@ -65,6 +66,7 @@ def test_the_output_has_no_secret_and_names_no_conveyor_package(platform: str) -
     assert "conveyor" not in requirements.lower()
 
 
+@pytest.mark.long
 def test_new_code_changes_only_the_tag_of_the_project() -> None:
     tags = []
     for version in (1, 2):
@@ -75,6 +77,7 @@ def test_new_code_changes_only_the_tag_of_the_project() -> None:
     assert "3 written, 0 removed" in output
 
 
+@pytest.mark.long
 def test_a_resource_of_a_package_is_named_among_many_data_files() -> None:
     Path("billing").mkdir()
     Path("services.py").rename("billing/__init__.py")
@@ -84,6 +87,7 @@ def test_a_resource_of_a_package_is_named_among_many_data_files() -> None:
     assert "rates.json" not in generate("systemd", "--include=billing").output
 
 
+@pytest.mark.long
 def test_a_unit_quotes_special_characters() -> None:
     Path("services.py").rename("50% $off.py")
     generate("systemd")
@@ -91,6 +95,7 @@ def test_a_unit_quotes_special_characters() -> None:
     assert 'serve "50%% $$off.py" ' in unit
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("addition", "option", "message"),
     [

@@ -43,6 +43,7 @@ def test_a_container_whose_user_has_no_name_has_an_operator(
         assert result.output == "logged in as operator operator at router:50051\n"
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.asyncio
 async def test_whoever_shuts_an_operator_out_hears_of_the_tokens_that_he_has_made(

@@ -20,6 +20,7 @@ def invoke(*arguments: str) -> tuple[int, str]:
     return result.exit_code, result.output
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", COMMANDS)
 def test_each_command_helps_by_examples(name: str) -> None:
     """Each help has examples, and its first sentence matches the summary in the group's help."""
@@ -100,6 +101,7 @@ def test_completion_scripts(shell: str) -> None:
     assert "_CONVEYOR_COMPLETE" in output
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_completion_offers_commands_and_kinds() -> None:
     """The installed program responds to completion requests."""
@@ -132,6 +134,7 @@ def test_help_needs_no_grpc() -> None:
     )
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.parametrize("command", ["get", "status", "why"])
 def test_a_command_that_shows_imports_little(command: str) -> None:
@@ -143,6 +146,7 @@ def test_a_command_that_shows_imports_little(command: str) -> None:
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0
 
 
+@pytest.mark.long
 def test_schema_prints_json_schema() -> None:
     """The kind is case-insensitive, and the default is the manifest schema."""
     code, output = invoke("schema", "pipeline")
@@ -151,6 +155,7 @@ def test_schema_prints_json_schema() -> None:
     assert invoke("schema")[1].startswith("{")
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_only_scan_needs_pyarrow_and_says_how_to_install_it() -> None:
     """pyarrow is an extra, because it is as large as all other dependencies together."""

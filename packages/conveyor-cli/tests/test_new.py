@@ -11,6 +11,7 @@ from conveyor_cli.commands.new import TEMPLATE_NAMES
 from conveyor_cli.main import cli
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_the_test_of_a_new_project_passes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It needs no additional packages."""

@@ -31,6 +31,7 @@ STUBBORN = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_children_are_found_while_threads_end() -> None:
     """Threads disappear while a process is exiting."""

@@ -92,6 +92,7 @@ def test_invalid_settings_are_rejected(tmp_path: Path, line: str) -> None:
         find(tmp_path)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("path", "names"), [("src/app", ["out", "b"]), ("src/app/a.py", ["out"])])
 def test_a_package_or_its_module_is_loaded(tmp_path: Path, path: str, names: list[str]) -> None:
     """Relative imports and `.env` work, and one module's `run()` does not hide the others."""

@@ -83,6 +83,7 @@ def test_the_list_has_every_command_with_a_pipeline_argument():
             assert any(line.startswith(f"{path} {{}}") for line in PIPELINE_COMMANDS), path
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("line", PIPELINE_COMMANDS)
 def test_a_qualified_name_means_the_same_as_the_option(clicks, run, line, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)

@@ -129,6 +129,7 @@ def test_any_of_several_endpoints_will_do(run: Run, endpoint: str) -> None:
     assert "ROUTER" in run("-e", f"127.0.0.1:1,{endpoint}", "status").stdout
 
 
+@pytest.mark.long
 def test_status_of_a_cluster_that_is_not_formed(run: Run, tmp_path: Path) -> None:
     """The command shows which routers respond, and exits with 4."""
     with LocalCluster(tmp_path) as cluster:
@@ -146,6 +147,7 @@ def test_status_of_a_cluster_that_is_not_formed(run: Run, tmp_path: Path) -> Non
     assert found["trouble"]
 
 
+@pytest.mark.long
 def test_watch_prints_each_change_until_interrupted(
     run: Run, deployed: Path, endpoint: str
 ) -> None:

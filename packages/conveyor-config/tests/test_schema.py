@@ -27,6 +27,7 @@ def properties(kind: str) -> dict[str, dict[str, Any]]:
     }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", SCHEMA_KINDS)
 def test_every_kind_has_a_valid_schema(kind: str) -> None:
     """Every schema conforms to JSON Schema 2020-12."""

@@ -228,6 +228,7 @@ def marked(text: bytes, kind: str = "Manifest") -> str:
     return ""
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "document"), [*documents()])
 def test_at_every_key(name: str, document: dict[str, Any]) -> None:

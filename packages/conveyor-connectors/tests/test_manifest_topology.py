@@ -184,6 +184,7 @@ def test_a_condition_on_the_key_sees_each_row_of_a_table():
     assert (run.written, run.filtered) == ([{"id": "b"}], 1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("stage", "arguments", "message"),
     [

@@ -38,6 +38,7 @@ def test_the_readme_example_counts_its_runs(tmp_path: Path) -> None:
     assert run(sample, tmp_path) == "run 2, fencing token 2\n"
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.parametrize(
     ("sample", "output"),
@@ -69,6 +70,7 @@ def wait_for_jobs(logs: list[Path], count: int) -> None:
         time.sleep(0.05)
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.slow
 def test_jobs_go_on_when_the_leader_dies_or_freezes_and_none_is_started_twice(
@@ -112,6 +114,7 @@ async def leader(address: str) -> int:
     return 1
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.slow
 def test_any_two_processes_keep_the_objects(tmp_path: Path) -> None:

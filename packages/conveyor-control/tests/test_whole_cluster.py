@@ -109,6 +109,7 @@ class Cluster:
         return await Checkpoints(self.store).check(SETTINGS.vnodes, is_committed)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "leaves", [CountingNode.leads, lambda node: not node.leads()], ids=["leader", "follower"]
 )
@@ -193,6 +194,7 @@ def test_a_checkpoint_is_committed_when_its_last_part_is_there_and_not_without_i
     run_simulated(play, 1)
 
 
+@pytest.mark.long
 def test_a_fourth_node_gets_its_share_under_load_and_each_input_counts_once() -> None:
     async def play(chance: random.Random) -> None:
         cluster = Cluster(chance)
@@ -211,6 +213,7 @@ def test_a_fourth_node_gets_its_share_under_load_and_each_input_counts_once() ->
     run_simulated(play, 1)
 
 
+@pytest.mark.long
 def test_of_two_halves_one_commits_and_assigns_and_then_all_follow_one_leader() -> None:
     """Only the side of a partition that reaches the store commits checkpoints."""
 

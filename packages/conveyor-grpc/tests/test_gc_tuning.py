@@ -35,6 +35,7 @@ async def gone(longest_s: float, *, old: bool) -> bool:
     return known() is None
 
 
+@pytest.mark.long
 def test_what_refers_to_itself_is_gone_after_a_look() -> None:
     gc.disable()
     try:

@@ -17,6 +17,7 @@ parse_apply: Any = bounded_parser(ApplyRequest.FromString)
 parse_registration: Any = bounded_parser(RegisterSidecarRequest.FromString)
 
 
+@pytest.mark.long
 def test_two_million_empty_elements_are_refused_before_anybody_looks_at_them() -> None:
     """Each takes four bytes. Elements in nested messages count too."""
     field = ApplyRequest(documents=[b""]).SerializeToString()

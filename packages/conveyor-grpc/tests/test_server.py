@@ -72,6 +72,7 @@ async def test_a_taken_port_is_refused_by_name(serve: Any) -> None:
         await second.start()
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_burst_beyond_grpcs_default_is_answered(serve: Any, found: Any) -> None:
     """By default gRPC cancels calls at random above a thousand pending ones."""

@@ -93,6 +93,7 @@ async def held_up(address: str, hellos: Counter[str]) -> AsyncIterator[str]:
         way.close()
 
 
+@pytest.mark.long
 async def test_a_router_that_is_slow_to_shake_hands_does_so_once(serve: Any, found: Any) -> None:
     """Clients do not move to the next router, which is equally busy."""
     authority = Authority.create(time.time())

@@ -121,6 +121,7 @@ def test_names_headers_and_plain_addresses(collector: Collector) -> None:
     assert headers["team"] == "data"
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_http_and_the_endpoint_of_our_own_settings(collector: Collector) -> None:
     """Conveyor's endpoint setting overrides OpenTelemetry's variable."""

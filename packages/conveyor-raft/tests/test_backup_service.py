@@ -128,6 +128,7 @@ async def test_a_backup_of_a_follower_is_restored_by_everybody(
             assert RaftEvent.GENERATION_BEGAN in {e.event for e in node.events.recent()}
 
 
+@pytest.mark.long
 async def test_a_node_that_was_away_restores_when_it_comes_back(tmp_path: Path) -> None:
     """A restore is in the log, so a returning or restarted node applies it too."""
     addresses = free_addresses(3)
@@ -357,6 +358,7 @@ def BackupStoreWithoutRoom(directory: Path) -> Any:
     return BackupStore(directory, spare_bytes=1 << 60)
 
 
+@pytest.mark.long
 async def test_a_backup_without_a_leader_must_be_wanted(cluster: Cluster) -> None:
     """Without a leader, a node takes a backup only with `allow_stale`."""
     async with cluster(3) as (leader, others):

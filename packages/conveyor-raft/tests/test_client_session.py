@@ -268,6 +268,7 @@ async def test_a_session_on_a_node_opens_applies_once_and_closes():
             await session.propose(CAS)
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_command_is_asked_for_again_on_the_next_leader():
     """After a failover, a retry under the same number returns the original result.

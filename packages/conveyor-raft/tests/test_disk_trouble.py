@@ -80,6 +80,7 @@ async def until(condition: Callable[[], object]) -> None:
             await asyncio.sleep(0.01)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("trouble", ["full", "stalled"])
 async def test_a_leader_that_cannot_write_hands_over(trouble: str) -> None:
     """The other nodes continue without loss, and the old leader catches up after recovery."""
@@ -135,6 +136,7 @@ class ToldStorage(SQLiteLogStorage):
         self.trusted = True
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("damage", ["a row", "the database", "one vote file", "copied"])
 async def test_a_damaged_disk_recovers_from_the_others(tmp_path: Path, damage: str) -> None:
     """A damaged node starts as suspect, catches up, and then clears the suspicion on disk."""
@@ -176,6 +178,7 @@ async def test_a_cluster_of_one_does_not_start_with_less_than_it_promised(tmp_pa
             await RaftNode(config, KeyValueStateMachine()).start()
 
 
+@pytest.mark.long
 async def test_a_cluster_whose_disks_were_all_copied_goes_on_if_told_so(tmp_path: Path) -> None:
     """If all disks were copied, no node votes until `accept_copied_data` is set."""
     async with cluster(lambda n: SQLiteLogStorage(tmp_path / f"n{n}")) as nodes:

@@ -35,6 +35,7 @@ asyncio.run(once())
 """
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["RaftNode", "IsolatedRaftNode"])
@@ -120,6 +121,7 @@ call(node.shutdown())
 """
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.parametrize("kind", ["RaftNode", "IsolatedRaftNode"])
 def test_a_node_raises_in_a_forked_child_and_keeps_running_in_the_parent(

@@ -255,6 +255,7 @@ def test_every_order_of_questions_ends_in_one_cluster(count: int) -> None:
         assert nodes["n1:1"].formed is not None
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(300))
 def test_restarts_moves_and_lost_answers_never_split_the_roster(seed: int) -> None:
     """All nodes that decide agree on the members and addresses.

@@ -94,6 +94,7 @@ async def leader_of(nodes: list[IsolatedRaftNode]) -> IsolatedRaftNode:
             await asyncio.sleep(0.01)
 
 
+@pytest.mark.long
 async def test_it_is_used_like_a_node_of_one_process(tmp_path: Path) -> None:
     """Commands, reads, sessions, snapshots and settings work, and the state survives a restart."""
     async with alone(tmp_path) as node:
@@ -122,6 +123,7 @@ async def test_it_is_used_like_a_node_of_one_process(tmp_path: Path) -> None:
         assert await plain.read(len) == 3
 
 
+@pytest.mark.long
 async def test_three_nodes_agree_and_followers_name_the_leader() -> None:
     """Three isolated nodes replicate, redirect to the leader, and transfer leadership."""
     async with cluster() as nodes:
@@ -141,6 +143,7 @@ async def test_three_nodes_agree_and_followers_name_the_leader() -> None:
         assert not leader.is_leader
 
 
+@pytest.mark.long
 async def test_what_is_seen_is_never_behind_the_state() -> None:
     """After a follower installs a snapshot, its status is never behind its applied state."""
     kept = {"snapshot_interval_entries": 50, "snapshot_trailing_entries": 0}
@@ -185,6 +188,7 @@ async def test_a_broken_state_machine_stops_the_node_and_says_where() -> None:
     await node.shutdown()
 
 
+@pytest.mark.long
 async def test_who_loses_its_process_is_told(tmp_path: Path) -> None:
     """If the Raft process is killed, the node stops and its directory is unlocked.
 
@@ -206,6 +210,7 @@ async def test_who_loses_its_process_is_told(tmp_path: Path) -> None:
         assert await again.read(dict) == {"a": b"1"}
 
 
+@pytest.mark.long
 async def test_what_keeps_a_node_from_starting_is_raised(tmp_path: Path) -> None:
     """Startup failures raise the same errors as in a single process."""
     async with alone(tmp_path):
@@ -261,6 +266,7 @@ with forked_raft_process():
 """
 
 
+@pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="looks into /proc")
 async def test_a_program_may_fork_before_it_begins() -> None:
     """If a program forks at startup, its first node runs in that forked process."""

@@ -166,6 +166,7 @@ def free_addresses(count: int) -> list[str]:
     return found
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("wire", ["memory", "grpc"])
 async def test_who_was_away_follows_a_leader_that_it_has_never_heard_of(wire: str) -> None:
     """Node 3 catches up although nodes 1 and 2 were replaced by 4 and 5 while it was down.

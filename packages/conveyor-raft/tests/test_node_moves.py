@@ -77,6 +77,7 @@ def expected(peers: Mapping[int, str]) -> dict[int, tuple[str, str]]:
     return {node_id: (place, f"client of {place}") for node_id, place in peers.items()}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("exchanged", [False, True], ids=["new places", "each other's places"])
 async def test_all_nodes_move_at_once(tmp_path: Path, exchanged: bool) -> None:
     """Moved nodes find each other through their peers, lose nothing, and record the addresses."""
@@ -121,6 +122,7 @@ async def test_an_operator_says_where_a_node_is_that_has_no_peers(tmp_path: Path
                 assert recorded(node)[3] == (place[3], f"client of {peers[3]}")
 
 
+@pytest.mark.long
 async def test_a_stranger_at_a_listed_address_is_no_member(tmp_path: Path) -> None:
     """A node of another cluster at a member's address receives and changes nothing."""
     async with running(tmp_path / "ours", places(1, 2, 3)) as nodes:

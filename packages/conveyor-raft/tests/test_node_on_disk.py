@@ -70,6 +70,7 @@ async def running(*nodes: RaftNode) -> AsyncIterator[RaftNode]:
         yield await wait_for_leader(nodes, 20)
 
 
+@pytest.mark.long
 async def test_everything_is_there_after_a_restart_of_all(make: Start) -> None:
     """Acknowledged commands, the cluster ID and the members survive a full restart."""
     async with running(*(make(n) for n in (1, 2, 3))) as leader:
@@ -86,6 +87,7 @@ async def test_everything_is_there_after_a_restart_of_all(make: Start) -> None:
             assert [m.client_address for m in node.members] == ["client:1", "client:2", "client:3"]
 
 
+@pytest.mark.long
 async def test_a_lagging_follower_is_installed_over_the_network(make: Start) -> None:
     """A follower whose missing entries were compacted catches up from a multi-chunk snapshot."""
     settings = {"snapshot_interval_entries": 40, "snapshot_trailing_entries": 4}
@@ -168,6 +170,7 @@ async def test_another_nodes_directory_is_refused(make: Start) -> None:
         await make(2, directory="n1").start()
 
 
+@pytest.mark.long
 async def test_a_wiped_disk_is_refused(make: Start) -> None:
     """A node with an empty disk is rejected if the cluster knows its ID."""
     async with running(*(make(n) for n in (1, 2, 3))):

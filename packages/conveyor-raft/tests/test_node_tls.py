@@ -167,6 +167,7 @@ async def test_a_backup_under_way_ends_when_its_reader_is_refused(tmp_path: Path
         assert caught.value.code() is grpc.StatusCode.UNAUTHENTICATED
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.parametrize("kind", [RaftNode, IsolatedRaftNode])
 async def test_what_operators_do_is_in_the_audit_log(

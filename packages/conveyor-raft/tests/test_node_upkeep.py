@@ -127,6 +127,7 @@ async def test_timeouts_that_leases_are_counted_by_stay() -> None:
         await node.reconfigure(heartbeat_interval_ms=40)
 
 
+@pytest.mark.long
 async def test_a_cluster_learns_other_timeouts_one_node_after_the_other() -> None:
     """The cluster keeps working while its timeouts are changed one node at a time."""
     async with memory_cluster(3, KeyValueStateMachine) as nodes:

@@ -61,6 +61,7 @@ def output_of(script: str, directory: Path) -> str:
     return done.stdout
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_the_first_cluster_runs_twice(tmp_path: Path) -> None:
     """The second run finds the cluster that the first one left on disk."""
@@ -69,6 +70,7 @@ def test_the_first_cluster_runs_twice(tmp_path: Path) -> None:
         assert output_of(script, tmp_path) == "{'color': b'green'}\n"
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_the_program_of_the_guide_prints_what_the_guide_shows(tmp_path: Path) -> None:
     """It runs as a script in an empty directory."""

@@ -36,6 +36,7 @@ def value(key: str) -> Any:
     return lambda state: state.get(key)
 
 
+@pytest.mark.long
 async def test_every_node_reads_what_was_acknowledged() -> None:
     """A follower gets the read index from its leader, and waits until it has applied that."""
     async with memory_cluster(3, KeyValueStateMachine, **STEADY) as nodes:
@@ -79,6 +80,7 @@ async def test_many_reads_share_rounds() -> None:
         assert leader.statistics()["open_reads"] == 0
 
 
+@pytest.mark.long
 async def test_a_lease_is_asked_for_and_may_be_missing() -> None:
     """Lease reads are off by default, and only the leader serves them when enabled."""
     async with memory_cluster(3, KeyValueStateMachine) as nodes:

@@ -46,6 +46,7 @@ except ValueError:
 """
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_program_that_fails_ends_and_may_begin_again(tmp_path: Path) -> None:
     """An error, Ctrl-C or an abandoned loop leaves no port or directory locked."""

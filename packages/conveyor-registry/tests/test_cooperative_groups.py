@@ -173,6 +173,7 @@ class World(InProcessRaft):
                         self.acknowledged[name] = max(offset, self.acknowledged[name])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "seed", [*range(14, 20), *(pytest.param(one, marks=pytest.mark.long) for one in range(20, 60))]
 )

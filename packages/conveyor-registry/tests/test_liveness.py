@@ -252,6 +252,7 @@ def test_silent_members_leave_their_group(world):
     assert (member.member_id, member.partitions) == ("b", (0, 1, 2))
 
 
+@pytest.mark.long
 def test_heartbeats_of_thousands_cost_no_entry(world):
     """A minute of heartbeats from 1,000 sidecars and 2,000 services adds no log entry."""
     names = crowd(world, 1_000)

@@ -96,6 +96,7 @@ def test_lists_that_alternate_are_each_balanced(method, lists):
         assert counts == {f"{one}:1": pytest.approx(600 / len(ids), abs=2) for one in ids}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("method", "share"), [("select", 1), ("select_weighted", 3)])
 def test_lists_that_never_repeat_starve_no_instance(method, share):
     pick, picks = getattr(LoadBalancer(), method), Counter()

@@ -128,6 +128,7 @@ def check(world):
         assert len(mine) == len(state.instances_on(sidecar_id))
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @settings(max_examples=40, deadline=None, derandomize=True)
 @given(history=steps, busy=st.booleans())
@@ -155,6 +156,7 @@ def test_plans_come_to_rest_and_keep_the_promises(make_world, history, busy):
         assert all(row.revoked_ms is None for row in world.state.partitions.values())
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @settings(max_examples=40, deadline=None, derandomize=True)
 @given(history=steps, stranger=st.sampled_from(["transform:other", "sink:other"]))

@@ -22,12 +22,14 @@ def run(sample: str, directory: Path) -> str:
     ).stdout
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_the_example_runs(tmp_path: Path) -> None:
     (sample,) = re.findall(r"```python\n(.*?)```", README.read_text(), re.DOTALL)
     assert run(sample, tmp_path) == "0:00:30 10.0.0.1:50051\n"
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.parametrize(("sample", "output"), SAMPLES, ids=range(len(SAMPLES)))
 def test_an_example_of_the_guide_prints_its_output(

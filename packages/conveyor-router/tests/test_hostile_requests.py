@@ -55,6 +55,7 @@ async def test_an_address_that_leads_elsewhere_is_not_registered(
     assert not state.manifests
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("mebibytes", [20, pytest.param(200, marks=pytest.mark.long)])
 async def test_what_is_large_once_unpacked_is_refused(cluster: Any, mebibytes: int) -> None:
     """Each mebibyte is compressed to a kibibyte."""
@@ -68,6 +69,7 @@ async def test_what_is_large_once_unpacked_is_refused(cluster: Any, mebibytes: i
     assert refusal.value.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "labels",
     [{str(number): "" for number in range(100_000)}, {"a": "x" * MIB}, {"a" * 64: ""}, {"": ""}],

@@ -149,6 +149,7 @@ def http(address: str, path: str) -> tuple[int, str]:
             return error.code, error.read().decode()
 
 
+@pytest.mark.long
 def test_a_cluster_of_one_and_its_directory(launch: Any) -> None:
     """It keeps acknowledged changes, and other routers cannot use its directory."""
     listen, raft, metrics, listen2, raft2 = free_addresses(5)
@@ -186,6 +187,7 @@ def test_a_cluster_of_one_and_its_directory(launch: Any) -> None:
         assert "Traceback" not in one.output()
 
 
+@pytest.mark.long
 def test_a_router_whose_log_nobody_reads_serves_and_ends(launch: Any) -> None:
     """A hung log collector has filled the pipe, so a blocking write would stall."""
     reader, writer = os.pipe()
@@ -203,6 +205,7 @@ def test_a_router_whose_log_nobody_reads_serves_and_ends(launch: Any) -> None:
     os.close(writer)
 
 
+@pytest.mark.long
 def test_a_cluster_of_three_survives_its_leader_and_a_wiped_disk(
     launch: Any, tmp_path: Path
 ) -> None:
@@ -237,6 +240,7 @@ def test_a_cluster_of_three_survives_its_leader_and_a_wiped_disk(
             assert "Traceback" not in router.output()
 
 
+@pytest.mark.long
 def test_one_empty_node_of_three_waits_and_is_not_ready(launch: Any) -> None:
     """A partial set never forms a cluster. The node is not ready, and stops on SIGTERM."""
     listen, raft, metrics, *others = free_addresses(5)
@@ -253,6 +257,7 @@ def test_one_empty_node_of_three_waits_and_is_not_ready(launch: Any) -> None:
     assert router.stop() == 0
 
 
+@pytest.mark.long
 def test_a_taken_port_is_named(launch: Any) -> None:
     """Covers both the client port and the Raft port."""
     taken, free = free_addresses(2)
@@ -266,6 +271,7 @@ def test_a_taken_port_is_named(launch: Any) -> None:
             assert "add_port.cc" not in router.output()
 
 
+@pytest.mark.long
 def test_two_nodes_with_one_id_do_not_form_a_cluster(launch: Any) -> None:
     """The error names the node ID and the address."""
     listen, raft, listen2, raft2 = free_addresses(4)

@@ -88,6 +88,7 @@ def told(value):
 CONFIGURED_BY_NOBODY = [("logging", "run()"), ("asyncio, logging", "asyncio.run(serve())")]
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.parametrize(("imports", "last"), CONFIGURED_BY_NOBODY)
 def test_a_service_whose_log_nobody_reads_serves_and_ends(

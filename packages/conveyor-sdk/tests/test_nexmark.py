@@ -34,6 +34,7 @@ def nexmark(tmp_path, monkeypatch):
         del sys.modules[name]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("duplicate", [False, True])
 @pytest.mark.parametrize(
     "query",

@@ -108,6 +108,7 @@ class _SlowPipeline(ingress_pb2_grpc.IngressServicer):
                 yield ingress_pb2.PushResponse(sequence=request.sequence, credit=credit)
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_what_a_slow_pipeline_does_not_take_in_time_was_never_sent() -> None:
     """A record reported as unsent was not written, so pushing it again is safe."""

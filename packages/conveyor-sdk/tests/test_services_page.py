@@ -19,6 +19,7 @@ DOCS = Path(__file__).parents[3] / "docs"
 GUIDES = ("services", "testing", "values", "error-handling", "exactly-once", "files", "state")
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_the_pages_can_be_followed(tmp_path: Path) -> None:
     """Samples with the same title are parts of one file."""

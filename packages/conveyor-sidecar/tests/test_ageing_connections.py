@@ -80,6 +80,7 @@ class Unhurried:
             yield await self._write(data, context)
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 @pytest.mark.parametrize("streams", [False, True], ids=["calls", "streams"])
 @pytest.mark.parametrize("client", ["true", "false"], ids=["own client", "grpc.aio"])
@@ -118,6 +119,7 @@ async def test_a_goaway_is_heard_on_the_connection_of_streams_alone(serve) -> No
     clients.close(endpoint)
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_service_that_takes_no_new_connection_is_worth_a_warning(
     router, sidecar, serve, caplog

@@ -230,6 +230,7 @@ def pipeline(timeout: str) -> dict[str, object]:
 LISTED = ["conveyor.service.v1.ServiceInfo", "conveyor.service.v1.Sink"]
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     ("line", "case"),
@@ -276,6 +277,7 @@ async def test_a_record_s_answer_decides_about_the_record(
     assert letter.attempts == (1 if record == "dead letter" else ATTEMPTS)
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     ("line", "error"),

@@ -114,6 +114,7 @@ def parents_missing(request: bytes) -> bytes:
     return transform_pb2.TransformResponse(records=records).SerializeToString()
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     "case",
@@ -142,6 +143,7 @@ async def test_a_transform_without_usable_answers_makes_dead_letters_and_the_sou
     assert all(reason in letter.reason for letter in found)
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_process_that_only_lists_transform_is_withdrawn_until_it_is_replaced(
     router, sidecar, serve, collected
@@ -169,6 +171,7 @@ async def test_a_process_that_only_lists_transform_is_withdrawn_until_it_is_repl
     assert sorted(collected.values) == list(range(COUNT))
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_source_that_passes_unimplemented_on_is_read_again(
     router, sidecar, serve, collected
@@ -212,6 +215,7 @@ async def test_a_source_that_passes_unimplemented_on_is_read_again(
     assert not any(one.reason for one in router.sidecars["a"].services)
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 @pytest.mark.parametrize("noticed", [True, False])
 async def test_records_wait_while_another_service_has_the_port_of_theirs(

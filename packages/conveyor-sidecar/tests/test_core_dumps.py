@@ -22,6 +22,7 @@ def allowed() -> Iterator[None]:
     resource.setrlimit(resource.RLIMIT_CORE, before)
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.usefixtures("allowed")
 @pytest.mark.parametrize("asked", ["false", "true"])

@@ -55,6 +55,7 @@ def flipped(data: bytes) -> Iterator[bytes]:
         yield bytes(changed)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("damage", [truncated, flipped])
 def test_a_damaged_bundle_costs_its_link_and_never_the_sidecar(damage) -> None:

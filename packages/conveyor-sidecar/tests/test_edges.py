@@ -31,6 +31,7 @@ def finished(router):
     return lambda: bool(router.positions) and all(p.finished for p in router.positions.values())
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 @pytest.mark.parametrize("order", ["key", "partition"])
 async def test_an_order_survives_failures_and_a_killed_sidecar(router, sidecar, order) -> None:
@@ -86,6 +87,7 @@ async def test_an_order_survives_failures_and_a_killed_sidecar(router, sidecar, 
         assert values[-1] == max(values)
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_stuck_branch_spills_while_the_other_goes_on(
     router, sidecar, tmp_path: Path

@@ -98,6 +98,7 @@ async def test_a_plain_service_finishes_behind_its_closed_port(
     assert sorted(service.written, key=int) == [b"%d" % number for number in range(COUNT)]
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_service_that_never_ends_is_given_up(router, sidecar, serve, caplog) -> None:
     """A service that never finishes stays registered only until the drain timeout."""
@@ -203,6 +204,7 @@ async def test_a_sidecar_does_not_wait_for_ever_for_an_answer(router, sidecar, c
     assert left.endswith("their records will be redelivered")
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_sidecar_stops_without_routers(router, sidecar, serve, caplog) -> None:
     """A sidecar that cannot commit logs how many records will be read again."""
@@ -225,6 +227,7 @@ async def test_a_sidecar_stops_without_routers(router, sidecar, serve, caplog) -
     assert any(f"{COUNT} acknowledged records whose position" in s for s in caplog.messages)
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_when_everything_stops_nobody_waits_for_the_others(router, sidecar, caplog) -> None:
     """A producer whose consumer has stopped logs its remaining records and stops too."""

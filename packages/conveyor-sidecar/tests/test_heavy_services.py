@@ -53,6 +53,7 @@ def added(service: str, **methods: grpc.RpcMethodHandler):
     return add
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_an_answer_of_64_mib_is_never_taken(
     router, sidecar, serve, tmp_path: Path, free_port: int, collected
@@ -84,6 +85,7 @@ async def test_an_answer_of_64_mib_is_never_taken(
     assert "larger than max" in letter.reason
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_source_that_sends_64_mib_is_opened_again(
     router, sidecar, serve, free_port: int, caplog: pytest.LogCaptureFixture, collected
@@ -129,6 +131,7 @@ def greedy(free_port: int) -> Iterator[int]:
     process.wait()
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.asyncio
 async def test_a_service_that_wants_2_gib_costs_one_record(

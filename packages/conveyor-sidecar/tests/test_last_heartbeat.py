@@ -9,6 +9,7 @@ import pytest
 from conveyor_sdk import Server, sink
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_no_heartbeat_follows_the_last_counters(router, sidecar) -> None:
     """No heartbeat follows deregistration, or the routers would mark their totals incomplete."""

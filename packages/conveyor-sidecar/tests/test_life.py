@@ -49,6 +49,7 @@ def finished(router):
     return lambda: bool(router.positions) and all(p.finished for p in router.positions.values())
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 @pytest.mark.parametrize("victim", ["a", "b", "c"])
 async def test_a_killed_sidecar_loses_nothing(router, sidecar, victim, collected) -> None:
@@ -70,6 +71,7 @@ async def test_a_killed_sidecar_loses_nothing(router, sidecar, victim, collected
     assert set(collected.values) == set(range(COUNT))
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 @pytest.mark.parametrize("purpose", ["lanes/1", "services/1"])
 async def test_a_carrier_that_breaks_in_the_middle_of_frames_resumes(
@@ -110,6 +112,7 @@ async def test_a_carrier_that_breaks_in_the_middle_of_frames_resumes(
         assert any("it broke 3 times" in line for line in caplog.messages)
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_restarted_service_is_used_again_at_once(router, sidecar, collected) -> None:
     """No record is lost when the transform's process is replaced."""
@@ -150,6 +153,7 @@ async def test_without_a_router_records_flow_and_positions_wait(router, sidecar,
     assert sorted(collected.values) == list(range(1000))
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_stop_drains_and_leaves(router, sidecar, collected) -> None:
     """A graceful stop writes and commits everything that was read, and then deregisters."""

@@ -32,6 +32,7 @@ def test_help_teaches_every_variable() -> None:
     assert "\b" not in text
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_version() -> None:
     """`--version` shows the distribution's version, and whether the loops are compiled."""
@@ -79,6 +80,7 @@ def started(
     )
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.slow
 def test_the_process_waits_for_routers_and_ends_cleanly(tmp_path: Path, free_port: int) -> None:
@@ -103,6 +105,7 @@ def test_the_process_waits_for_routers_and_ends_cleanly(tmp_path: Path, free_por
     assert process.returncode == 0, log
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_sidecar_whose_log_nobody_reads_goes_on_and_ends(
     tmp_path: Path, free_port: int, metrics_port: int

@@ -11,6 +11,7 @@ from conveyor_sdk import Server, sink, source
 PARTITIONS = 2_000
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_every_one_of_thousands_of_partitions_is_committed(router, sidecar) -> None:
     """Thousands of partitions all commit, and heartbeats continue meanwhile."""

@@ -54,6 +54,7 @@ async def kept_alive(*arguments: str, port: int) -> AsyncIterator[list[Process]]
         await asyncio.wait({keeper})
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.asyncio
 @pytest.mark.parametrize("how", ["plain", "sdk"])

@@ -311,6 +311,7 @@ async def test_a_token_is_shown_again_to_a_router_that_begins(
         await own_identity(settings, tmp_path / "two", "a")
 
 
+@pytest.mark.long
 @pytest.mark.processes
 async def test_the_processes_of_a_sidecar_need_its_certificate_only(tmp_path: Path) -> None:
     """Workers get certificates through the sidecar's own, without a join token."""

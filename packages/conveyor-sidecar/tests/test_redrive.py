@@ -151,6 +151,7 @@ async def test_letters_go_through_their_pipeline_again(world: World) -> None:
     assert world.asked.count(4) == 2
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_redrive_that_is_left_sends_nothing_more(world: World) -> None:
     """A cancelled redrive stops sending, and the next one sends the rest without duplicates."""
@@ -262,6 +263,7 @@ async def test_a_mistake_is_refused_and_touches_nothing(world: World) -> None:
     assert len((await stub.Read(wire.ReadLettersRequest(selection=some()))).letters) == 3
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_full_shelf_blocks_its_stage_and_says_so(world: World) -> None:
     """A full dead-letter store blocks its stage without loss, until there is room again."""

@@ -73,6 +73,7 @@ class Sidecar:
         await wait_until(accepted, "the sidecar to join", timeout_seconds=60)
 
 
+@pytest.mark.long
 async def test_a_revoked_sidecar_joins_only_with_a_new_token(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -115,6 +116,7 @@ async def test_a_revoked_sidecar_joins_only_with_a_new_token(
         assert not set(sidecar.files()) & set(original)
 
 
+@pytest.mark.long
 async def test_the_routers_reject_a_token_that_predates_the_revocation(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -144,6 +146,7 @@ async def test_the_routers_reject_a_token_that_predates_the_revocation(
         assert (await request_certificate(settings, request)).certificate
 
 
+@pytest.mark.long
 async def test_a_token_of_a_new_authority_replaces_all_certificates_and_keys(
     tmp_path: Path,
 ) -> None:
@@ -160,6 +163,7 @@ async def test_a_token_of_a_new_authority_replaces_all_certificates_and_keys(
     assert (sidecar.workers[2] / "authorities.pem").read_bytes() == router.issuer.pem
 
 
+@pytest.mark.long
 async def test_a_pod_joins_again_when_its_config_map_has_the_new_authority(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

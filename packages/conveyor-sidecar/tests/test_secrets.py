@@ -34,6 +34,7 @@ def mount(folder: Path, password: str) -> None:
         (folder / "pg" / "password").symlink_to("..data/password")
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 @pytest.mark.parametrize("streams", ["true", "false"], ids=["streams", "gRPC"])
 async def test_a_stage_waits_for_its_secret_and_takes_up_a_new_one(

@@ -245,6 +245,7 @@ async def test_a_correct_service_passes(role: str) -> None:
     assert others == dict.fromkeys(optional, "skipped"), results
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "case",
     [
@@ -352,6 +353,7 @@ async def test_a_misspelt_service_is_an_error() -> None:
         await checked(Service("sink"), service="testde")
 
 
+@pytest.mark.long
 async def test_the_services_of_the_sdk_pass(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -70,6 +70,7 @@ def test_the_metrics_of_all_are_one_page() -> None:
     )
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_further_process_ends_with_the_first_whatever_that_has_not_read(tmp_path: Path) -> None:
     """A worker exits even if unread data makes the supervisor's death a connection reset."""
@@ -91,6 +92,7 @@ def test_a_further_process_ends_with_the_first_whatever_that_has_not_read(tmp_pa
         process.kill()
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.asyncio
 async def test_a_further_process_has_the_token_from_nowhere_but_its_settings(

@@ -31,6 +31,7 @@ def signed(query, **options):
     return signature(planned(query), **options)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("query", "old", "new"),
     [
@@ -52,6 +53,7 @@ def test_an_edit_that_keeps_the_state(query, old, new):
     assert misfit(signed(query), signed(query.replace(old, new))) == ""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("query", "old", "new", "reason"),
     [

@@ -50,6 +50,7 @@ WINDOWS = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("zone", "day"), CHANGES)
 def test_a_bound_is_safe_and_advances(zone, day):
     database = duckdb.connect()

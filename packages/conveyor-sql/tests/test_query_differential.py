@@ -21,11 +21,13 @@ def seeds(count: int, *, always: range) -> list[object]:
     return [n if n in always else pytest.param(n, marks=pytest.mark.long) for n in range(count)]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", seeds(136, always=range(len(STEPS))))
 def test_a_supported_query_gives_the_result_of_duckdb(seed: int) -> None:
     cases.supported(seed)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", seeds(5 * len(NEAR_MISSES), always=range(0, len(NEAR_MISSES), 5)))
 def test_a_near_miss_is_rejected_or_right(seed: int) -> None:
     cases.near_miss(seed)

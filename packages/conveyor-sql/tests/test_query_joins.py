@@ -85,6 +85,7 @@ def bag(rows):
     return Counter(tuple((name, plain(value)) for name, value in row.items()) for row in rows)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "number", [0, 1, *[pytest.param(n, marks=pytest.mark.long) for n in range(2, len(QUERIES))]]
 )
@@ -114,6 +115,7 @@ def test_only_bad_keys_late_rows_and_failing_pairs_are_dead_letters():
         assert word in letter.reason
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("on", [ON, SAME])
 @pytest.mark.parametrize("b", [[], [at(90, k=1, y="late start")]])
 def test_an_outer_join_does_not_wait_for_a_side_without_rows(on, b):
@@ -123,6 +125,7 @@ def test_an_outer_join_does_not_wait_for_a_side_without_rows(on, b):
     assert bag(result.written) == bag({"x": x, "z": None} for x in (1, 2, 3))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("on", [ON, SAME])
 def test_a_star_invents_no_columns_for_a_side_without_rows(on):
     query, a = f"SELECT * FROM a LEFT JOIN b {on}", [at(0, k=1, x=1)]

@@ -165,6 +165,7 @@ def contents(database, name):
     return table.columns, table.types, Counter(table.select("COLUMNS(*)::VARCHAR").fetchall())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("query", STATELESS + WINDOWED)
 def test_a_plan_gives_the_result_of_the_whole_query(database, query):
     database.execute(f"CREATE OR REPLACE TABLE expected AS {query}")

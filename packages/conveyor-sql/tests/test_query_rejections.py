@@ -129,6 +129,7 @@ def check_rewrite():
         yield check
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("marked", "reason"), REJECTED + INVALID)
 def test_a_rejection_says_where_why_and_what_works(marked, reason, check_rewrite):
     with pytest.raises(QueryError) as caught:

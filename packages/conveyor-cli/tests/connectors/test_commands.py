@@ -95,6 +95,7 @@ def check(tmp_path, monkeypatch):
     return lambda *words: run("check", "-f", "shop/p.yaml", "-e", router, *words)
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_project_is_checked_under_the_policy_of_dev(check, monkeypatch):
     with socket.create_server(("127.0.0.1", 0)) as server:

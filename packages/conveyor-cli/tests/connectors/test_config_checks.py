@@ -94,6 +94,7 @@ def test_a_key_is_reported_in_the_document_that_sets_it():
     assert problems(wrong) == [("error", "p.yaml:8", "spec.config.method")]
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_manifest_without_connectors_does_not_import_them():
     Path("p.yaml").write_text(f"{HEAD}spec: {{source: a, sink: b}}\n")

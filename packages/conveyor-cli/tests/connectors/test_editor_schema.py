@@ -29,6 +29,7 @@ def pipeline(stage):
     return {**HEAD, "kind": "Pipeline", "spec": {"stages": stages}}
 
 
+@pytest.mark.long
 def test_every_example_is_valid(schema):
     for one in installed(Catalog()):
         assert one.model is not None, one.problem

@@ -46,6 +46,7 @@ def manifest(*stages, services=()):
     return "-f", "p.yaml"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("stages", "words"),
     [
@@ -97,6 +98,7 @@ def test_validate_warns_without_duckdb(monkeypatch):
     assert "not checked" in conveyor("validate", *manifest(FILES, stage("?"), TABLE)).stderr
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("deployed")
 @pytest.mark.parametrize("in_document", [False, True])
 def test_a_query_whose_state_no_longer_fits_needs_confirmation(run, data, in_document):
@@ -206,6 +208,7 @@ def test_sql_shows_the_rows_of_a_query_that_cannot_stream():
     assert "cannot run on a stream: line 1" in done.stderr
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("words", "code", "message"),
     [

@@ -6,6 +6,7 @@ from conveyor_connectors.dedupe.transform import Dedupe
 from conveyor_sdk.testing import run_pipeline, source_of
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 def test_each_key_passes_once_despite_crashes(stage, seed):
     rows = [{"id": n % 20, "at": f"2025-01-01T00:{n:02}:00Z"} for n in range(60)]

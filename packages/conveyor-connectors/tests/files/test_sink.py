@@ -30,6 +30,7 @@ class TestFilesSink(SinkConformance):
         return [row for table in tables for row in table.to_pylist()]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("form", "compression"),
     [("parquet", "zstd"), ("csv", "gzip"), ("jsonl", "zstd"), ("csv", "none")],

@@ -60,6 +60,7 @@ FILES = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", FILES)
 def test_each_format_resumes_at_every_row(load, inbox, name, monkeypatch):
     monkeypatch.setattr(line_numbers, "_CHUNK_BYTES", 8)
@@ -225,6 +226,7 @@ BROKEN = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", BROKEN)
 def test_a_broken_file_sends_nothing_and_is_explained(load, inbox, name, monkeypatch):
     monkeypatch.setattr(contents, "FREE_EXPANSION_BYTES", 1 << 20)

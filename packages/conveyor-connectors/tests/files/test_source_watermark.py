@@ -87,6 +87,7 @@ FILES = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", FILES)
 def test_a_file_starts_at_its_first_valid_time_or_stops_the_watermark(load, inbox, kind):
     data, expected = FILES[kind]

@@ -124,6 +124,7 @@ def host(tmp_path):
         running.process.wait()
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.asyncio
 async def test_bad_stages_get_a_problem_each_and_no_secret_leaks(host):
@@ -241,6 +242,7 @@ async def test_partitions_are_listed_in_the_background(host):
     assert up.origin == "listed path=in (journal-1)"
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.asyncio
 @pytest.mark.parametrize(

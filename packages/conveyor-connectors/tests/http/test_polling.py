@@ -39,6 +39,7 @@ def values(events):
     return [json.loads(record.value) for record, _ in events]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("paging", PAGING)
 async def test_resuming_from_any_position_misses_nothing(stage, serve_http, paging):
     config = {"url": await serve_http(paged), "records": "data", "paging": PAGING[paging]}

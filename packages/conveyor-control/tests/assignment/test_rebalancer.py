@@ -109,6 +109,7 @@ class Cluster:
         return [frozenset(node.ownership.served.value.vnodes) for node in nodes]
 
 
+@pytest.mark.long
 async def test_a_newcomer_goes_on_where_the_others_have_paused(store: FaultyStore) -> None:
     async with Cluster(store) as cluster:
         cluster.start(1, 2)

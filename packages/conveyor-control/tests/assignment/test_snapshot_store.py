@@ -131,6 +131,7 @@ async def test_the_next_version_is_one_more() -> None:
         await cluster.node().save_if_version(one.next({}).next({}), 1)
 
 
+@pytest.mark.long
 async def test_a_leader_that_slept_through_rotations_is_never_told_that_it_rotated(
     store: FaultyStore,
 ) -> None:

@@ -40,6 +40,7 @@ def kept(tmp_path: Path) -> Kept:
     return Kept(tmp_path)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [0, 1, PART_BYTES, 5 * PART_BYTES + 1])
 async def test_a_file_comes_back_as_it_was(kept: Kept, size: int) -> None:
     content = os.urandom(size)

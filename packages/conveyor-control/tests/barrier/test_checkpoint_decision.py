@@ -54,6 +54,7 @@ async def test_an_epoch_is_recorded_once_and_others_are_not_touched() -> None:
     assert await decisions.prune_before(0) == 0
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_every_backend_decides_once_and_remembers(store: FaultyStore) -> None:
     clock = ManualClock()

@@ -371,6 +371,7 @@ async def test_a_node_that_swallows_packets_costs_its_own_limit() -> None:
         await connection.wait_closed()
 
 
+@pytest.mark.long
 async def test_after_a_call_in_vain_the_next_one_connects_anew(
     swallowing_proxy: SwallowingProxy,
 ) -> None:

@@ -62,6 +62,7 @@ async def test_a_joining_node_adds_what_it_has_to_what_is_there(store: FaultySto
     assert len(await names(store)) == 7
 
 
+@pytest.mark.long
 async def test_nodes_that_create_at_once_all_get_theirs(store: FaultyStore) -> None:
     nodes = [CatalogManifestStore(store) for _ in range(8)]
     manifests = [await node.load() or CatalogManifest() for node in nodes]
@@ -148,6 +149,7 @@ async def test_where_a_leader_writes_an_earlier_one_is_refused(store: FaultyStor
     assert await names(store) == ["daily", "report"]
 
 
+@pytest.mark.long
 async def test_a_large_catalog_is_stored_in_little_room() -> None:
     store = MemoryStore()
     entries = [
@@ -183,6 +185,7 @@ async def test_a_thousand_changes_leave_few_objects_and_a_quick_start() -> None:
     assert store.calls < 100
 
 
+@pytest.mark.long
 async def test_a_node_that_was_away_for_a_thousand_changes_catches_up() -> None:
     clock = ManualClock()
     store = MemoryStore()

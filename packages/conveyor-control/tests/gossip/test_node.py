@@ -95,6 +95,7 @@ async def test_a_node_that_has_left_can_come_back() -> None:
         await nodes[1].members.wait_for(lambda members: len(members) == 1, 5)
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_members_are_published_only_when_one_has_changed() -> None:
     async with cluster(3) as nodes:
@@ -228,6 +229,7 @@ def test_a_seed_that_comes_back_elsewhere_is_found_by_its_name() -> None:
     simulated(main)
 
 
+@pytest.mark.long
 def test_two_halves_that_have_forgotten_each_other_find_together() -> None:
     """A long partition heals because nodes keep contacting the seeds even if they have peers."""
 

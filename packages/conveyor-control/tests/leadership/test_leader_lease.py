@@ -88,6 +88,7 @@ async def test_a_lease_is_given_back_though_its_last_renewal_has_no_answer(
     assert isinstance(await LeaderLeaseStore(store, 1_000).try_acquire(TWO, 101), Acquired)
 
 
+@pytest.mark.long
 async def test_ten_thousand_renewals_leave_some_hundred_objects_and_cost_one_call_each() -> None:
     clock, store = ManualClock(), FaultyStore(MemoryStore())
     leases = LeaderLeaseStore(store, 5_000, clock=clock)

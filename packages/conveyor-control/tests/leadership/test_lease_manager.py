@@ -105,6 +105,7 @@ async def test_when_the_leader_dies_another_follows_within_one_lease() -> None:
     assert successor.manager.token() == 2
 
 
+@pytest.mark.long
 @simulated
 async def test_a_leader_that_renews_keeps_the_lease_whoever_else_comes() -> None:
     """Neither a lower ID nor a clock that is hours off takes the lease from its holder."""
@@ -310,6 +311,7 @@ async def test_a_hand_over_that_the_store_refuses_says_so_and_ends_the_leadershi
     await next_leader([second], within=GAP)
 
 
+@pytest.mark.long
 @simulated
 async def test_a_candidate_whose_store_was_away_for_long_still_follows() -> None:
     """A candidate can still take over after a long store outage.
@@ -520,6 +522,7 @@ async def test_a_foreign_object_stops_nobody_s_loop() -> None:
     await next_leader([second], within=GAP)
 
 
+@pytest.mark.long
 @simulated
 async def test_the_leases_of_an_hour_are_few_objects() -> None:
     shared, (first, _) = await start(2)

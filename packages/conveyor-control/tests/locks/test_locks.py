@@ -38,6 +38,7 @@ async def crash_holding(store, name):
     await lock.release()
 
 
+@pytest.mark.long
 async def test_names_are_independent_and_exclusive_on_every_store(store):
     locks, inside, tokens = Locks(store, ttl=60, owner="me"), set(), {"job": [], "job:a@b=1.x": []}
 
@@ -116,6 +117,7 @@ async def test_cancelling_at_any_step_leaves_the_lock_free(calls):
     assert await process(store).holder("job") is None
 
 
+@pytest.mark.long
 @virtual
 @pytest.mark.parametrize("earlier", [0, 1, 3])
 async def test_history_is_bounded_and_a_stalled_contender_cannot_reuse_it(earlier):
@@ -164,6 +166,7 @@ async def test_a_deposed_leader_campaigns_again_and_observers_follow():
     assert await first.election("jobs").leader() is None
 
 
+@pytest.mark.long
 @virtual
 @pytest.mark.parametrize("seed", range(int(os.environ.get("LOCK_SEEDS", "2"))))
 async def test_holders_never_overlap_under_faults(seed):

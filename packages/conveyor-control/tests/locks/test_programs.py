@@ -40,6 +40,7 @@ with SyncLocks(".", ttl=5, owner="victim").lock("job") as lock:
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("program", "output"), [*SAMPLES, (WORKERS, "30\n")], ids=["lock", "sync", "election", "forks"]
 )

@@ -12,6 +12,7 @@ BUGS = read_bugs(package=Path(conveyor_control.__file__).parent)
 QUICK = {"a slow writer assumes that it succeeded": 40}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
 def test_every_patch_matches_exactly_once(bug: PlantedBug) -> None:
     """Every mutant applies to the current source, and the tests that it names exist."""
@@ -20,6 +21,7 @@ def test_every_patch_matches_exactly_once(bug: PlantedBug) -> None:
         assert (TESTS / path).exists()
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("name", QUICK)
 def test_the_simulator_finds_the_planted_bug(name: str) -> None:

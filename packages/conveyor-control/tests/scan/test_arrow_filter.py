@@ -143,6 +143,7 @@ FILTERS: st.SearchStrategy[str] = st.recursive(
 CELLS = st.one_of(st.none(), st.integers(-3, 3))
 
 
+@pytest.mark.long
 @settings(max_examples=120, deadline=None, derandomize=True)
 @given(FILTERS, st.lists(st.tuples(CELLS, CELLS), max_size=8))
 def test_it_leaves_the_rows_that_a_database_leaves(text: str, rows: list[tuple[Any, Any]]) -> None:

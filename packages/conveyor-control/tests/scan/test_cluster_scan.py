@@ -94,6 +94,7 @@ async def read(scan: MergedScan) -> list[tuple[int, int]]:
 EVERY_ROW = [(part, row) for part in range(PARTS) for row in range(ROWS_OF_A_PART)]
 
 
+@pytest.mark.long
 async def test_rows_that_move_while_they_are_read_come_once(cluster: Cluster) -> None:
     chance = Random(15)
 

@@ -211,6 +211,7 @@ async def test_a_silent_node_costs_the_idle_limit(node: Node) -> None:
         await handler.closed.wait()
 
 
+@pytest.mark.long
 async def test_after_a_silence_the_next_scan_connects_anew(
     node: Node, swallowing_proxy: SwallowingProxy
 ) -> None:
@@ -438,6 +439,7 @@ async def test_an_offer_that_leads_nowhere_costs_nothing() -> None:
     assert "the data connection" in await said_by(offers)
 
 
+@pytest.mark.long
 @pytest.mark.processes
 async def test_a_process_that_is_killed_in_the_middle_is_an_error(node: Node) -> None:
     """A scan fails if the serving process is killed and its connections simply close."""
@@ -479,6 +481,7 @@ asyncio.run(serve())
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("way", ["close", "forget", "cancel"])
 async def test_who_leaves_many_rows_ends_their_connection(
     node: Node, meetings: list[Meeting], way: str, no_threads_left: NoThreadsLeft
@@ -538,6 +541,7 @@ async def test_a_sleeping_reader_of_many_rows_is_given_up(meetings: list[Meeting
     await node.stop()
 
 
+@pytest.mark.long
 async def test_a_node_that_is_silent_in_many_rows_costs_the_idle_limit(
     node: Node, meetings: list[Meeting]
 ) -> None:

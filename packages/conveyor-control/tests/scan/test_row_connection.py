@@ -52,6 +52,7 @@ async def pair() -> AsyncIterator[Pair]:
     peer.close()
 
 
+@pytest.mark.long
 async def test_messages_arrive_whole_however_their_parts_are(pair: Pair) -> None:
     sender, peer = pair
     receiver = RowConnection(peer, 5)

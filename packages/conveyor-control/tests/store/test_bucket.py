@@ -57,6 +57,7 @@ async def hang_up(_: bytes, __: asyncio.StreamWriter) -> None:
     return
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "answer",
     [
@@ -132,6 +133,7 @@ async def test_a_store_that_repeats_puts_unseen_is_refused() -> None:
         BucketStore(obstore.store.S3Store("control", config={"skip_signature": True}))
 
 
+@pytest.mark.long
 @pytest.mark.processes
 async def test_a_process_may_end_right_after_a_call() -> None:
     """A process exits cleanly right after a store call.

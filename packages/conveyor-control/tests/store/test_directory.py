@@ -35,6 +35,7 @@ asyncio.run(main(*sys.argv[1:]))
 """
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.slow
 def test_each_object_has_one_writer_and_is_whole_though_one_is_killed(tmp_path: Path) -> None:

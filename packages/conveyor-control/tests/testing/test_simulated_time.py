@@ -32,6 +32,7 @@ def test_a_standstill_is_told() -> None:
         run_simulated(wait, 1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("scenario", scenario_names())
 def test_a_few_seeds_of_each_scenario_are_clean(scenario: str) -> None:
     """A few seeds of each scenario pass; `nox -s simulate -- control` runs more."""

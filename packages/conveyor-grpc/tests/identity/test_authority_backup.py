@@ -26,6 +26,7 @@ def attachment() -> str:
     return SAVED.encrypt(PASSPHRASE)
 
 
+@pytest.mark.long
 def test_the_same_passphrase_from_another_editor_decrypts_it(attachment: str) -> None:
     assert AuthorityBackup.decrypt(attachment, "cafe\u0301 horse battery\r\n") == SAVED
 
@@ -36,6 +37,7 @@ def test_only_the_fingerprint_is_readable(attachment: str) -> None:
     assert "PRIVATE" not in repr(SAVED)
 
 
+@pytest.mark.long
 def test_a_wrong_passphrase_or_a_changed_fingerprint_is_rejected(attachment: str) -> None:
     with pytest.raises(WrongPassphraseError):
         AuthorityBackup.decrypt(attachment, PASSPHRASE.upper())

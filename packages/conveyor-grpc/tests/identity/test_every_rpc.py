@@ -215,6 +215,7 @@ async def may_call(channel: LeaderChannel, rpc: Rpc) -> bool:
     return True
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("who", "column"),
     [(Principal(Role.ROUTER, "1"), 1), (Principal(Role.SIDECAR, "pod-c", "shop"), 2)],

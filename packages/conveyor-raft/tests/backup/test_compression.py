@@ -41,6 +41,7 @@ def test_garbage_is_refused(compression: Any) -> None:
         list(Inflating(compression).feed(b"garbage" * 100))
 
 
+@pytest.mark.long
 def test_a_bomb_explodes_in_small_pieces() -> None:
     """Highly compressed data is decompressed in pieces, with bounded memory."""
     deflater = zlib.compressobj(9, zlib.DEFLATED, 16 + zlib.MAX_WBITS)

@@ -84,6 +84,7 @@ def python(code: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_completion_offers_commands() -> None:
     done = python(
@@ -115,6 +116,7 @@ def test_without_click_the_command_says_what_to_install() -> None:
     assert "install conveyor-raft with the `cli` extra" in done.stderr
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_mistake_of_ours_is_told_from_a_refusal() -> None:
     """An internal error exits with status 70 and asks for a bug report."""

@@ -70,6 +70,7 @@ async def served(folder: Path) -> AsyncIterator[tuple[RaftNode[Any, Any, Any], K
             await server.stop(None)
 
 
+@pytest.mark.long
 @pytest.mark.processes
 async def test_a_restoration_is_told_as_it_ended(tmp_path: Path) -> None:
     """A restore exits with 0, or 5 if its outcome is unknown, and mentions the leftover copy."""
@@ -92,6 +93,7 @@ async def test_a_restoration_is_told_as_it_ended(tmp_path: Path) -> None:
         assert node.generation == 3
 
 
+@pytest.mark.long
 @pytest.mark.processes
 async def test_a_backup_that_arrived_is_taken(tmp_path: Path) -> None:
     """A downloaded backup is a success even if the server's copy cannot be deleted."""

@@ -13,6 +13,7 @@ def run(script: Script, *commands: str) -> list[str]:
     return [line for command in commands for line in script.run(command)]
 
 
+@pytest.mark.long
 def test_of_a_single_node() -> None:
     """A single node leads again after each restart, with all acknowledged entries."""
     script = Script()
@@ -27,6 +28,7 @@ def test_of_a_single_node() -> None:
     run(script, f"expect 1 role=leader term={term} commit={last} applied={last} open_proposals=0")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("nodes", [2, 3, 4])
 def test_of_one_node_after_the_other(nodes: int) -> None:
     """A cluster survives restarts of leaders and followers in turn, often with lost writes."""

@@ -134,6 +134,7 @@ async def cluster(monkeypatch):
         await node.wait_stopped()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(int(os.environ.get("FORWARDING_SEEDS", "6"))))
 async def test_outcomes_match_the_log_under_faults(cluster, seed):
     chance, calls = cluster.chance, []

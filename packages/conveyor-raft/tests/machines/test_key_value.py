@@ -300,6 +300,7 @@ class Model:
         return KeyValueResult(previous != command.value, previous)
 
 
+@pytest.mark.long
 @given(st.lists(st.tuples(COMMANDS, st.integers(0, 20), st.booleans()), max_size=40))
 @settings(max_examples=150, deadline=None)
 def test_it_does_what_a_dict_would(steps: list[tuple[KeyValueCommand, int, bool]]) -> None:

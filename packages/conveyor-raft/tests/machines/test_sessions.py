@@ -280,6 +280,7 @@ STEPS = st.lists(
 )
 
 
+@pytest.mark.long
 @given(STEPS)
 @settings(deadline=None, max_examples=200)
 def test_no_command_ever_takes_effect_twice(steps):

@@ -88,6 +88,7 @@ def test_a_machine_of_bytes_has_no_file() -> None:
     assert layer.state == b"state"
 
 
+@pytest.mark.long
 def test_a_machine_of_files_runs_in_the_simulator() -> None:
     """A machine with file snapshots passes the simulator's crashes."""
 

@@ -17,6 +17,7 @@ QUICK = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
 def test_every_patch_matches_exactly_once(bug):
     """Each patch applies to the current source, and the tests that it names exist."""
@@ -31,6 +32,7 @@ def test_there_are_enough_of_them():
     assert len([bug for bug in BUGS if not bug.tests]) >= 30
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("name", QUICK)
 def test_the_simulator_finds_the_planted_bug(name):
@@ -41,6 +43,7 @@ def test_the_simulator_finds_the_planted_bug(name):
     print(f"{name}: {find.seeds} seeds, {find.by}")
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_unit_test_finds_a_planted_bug():
     """The result names the unit test that detected the mutant."""
@@ -63,6 +66,7 @@ def test_a_patch_that_does_not_match_is_refused():
         patch(_ballot("rotten", "", old="no such text\n"))
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_patch_that_does_not_run_is_no_find():
     """A mutant that raises NameError or SyntaxError does not count as detected."""
@@ -84,6 +88,7 @@ def test_a_patch_that_does_not_run_is_no_find():
         hunt(_ballot("worse", "    replica.promise((\n"), seeds=1, events=300, tests=TESTS)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_the_command_counts_who_lives(monkeypatch, capsys):
     """The command fails if a mutant survives or does not apply."""
@@ -103,6 +108,7 @@ def test_the_command_counts_who_lives(monkeypatch, capsys):
     assert "0 of 3 mutants found" in printed
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_crash_of_the_patched_code_is_no_find():
     """A KeyError in the mutant does not count, because no invariant detected it."""

@@ -59,6 +59,7 @@ def recover_until(path: Path, last: int) -> bool:
         os._exit(0 if sys.exc_info()[0] is None else 1)
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.parametrize("within", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_a_kill_at_any_step_loses_nothing(left: Path, *, within: bool) -> None:

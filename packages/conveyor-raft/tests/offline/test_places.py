@@ -56,6 +56,7 @@ def seen(left: Path) -> Iterator[Path]:
         yield Path(folder) / "node"
 
 
+@pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
 def test_the_directory_of_another_user_is_refused(seen: Path, tmp_path: Path) -> None:
     """A permission error on the directory or its parent suggests sudo."""
@@ -77,6 +78,7 @@ def test_the_directory_of_another_user_is_refused(seen: Path, tmp_path: Path) ->
     assert "damaged" not in closed.stderr
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("mounts")
 def test_a_read_only_disk_can_be_read(left: Path) -> None:
     """`inspect` and `verify` work on a read-only disk, and `recover` fails at once."""
@@ -98,6 +100,7 @@ def test_a_read_only_disk_can_be_read(left: Path) -> None:
     assert not (left / "LOCK").exists()
 
 
+@pytest.mark.long
 def test_what_is_missing_is_not_found(tmp_path: Path) -> None:
     """Every command exits with status 3 for a missing path."""
     for name in COMMANDS:
@@ -107,6 +110,7 @@ def test_what_is_missing_is_not_found(tmp_path: Path) -> None:
         assert "next: check the path" in done.stderr
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("mounts")
 def test_a_volume_is_recovered_where_it_is(left: Path) -> None:
     """A mount point cannot be renamed, so the original content is kept inside it."""

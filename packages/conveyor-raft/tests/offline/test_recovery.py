@@ -78,6 +78,7 @@ def whole(path: Path) -> bool:
     return all(f.verdict != "damaged" for f in asyncio.run(verify_directory(path)))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("survivor", [1, 2])
 def test_a_survivor_goes_on_alone(tmp_path: Path, survivor: int) -> None:
     """A recovered node keeps its whole state, with a new cluster ID and generation."""
@@ -164,6 +165,7 @@ def test_backups_stay_with_the_node(left: Path, monkeypatch: pytest.MonkeyPatch)
     assert whole(left)
 
 
+@pytest.mark.long
 def test_a_backup_becomes_a_cluster(tmp_path: Path) -> None:
     """Members seeded from one backup agree on the cluster ID, state and generation."""
     before = asyncio.run(lived(tmp_path / "old"))

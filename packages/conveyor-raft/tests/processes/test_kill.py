@@ -110,6 +110,7 @@ async def keys_at(process: Process, commit: int) -> set[str]:
             await asyncio.sleep(0.05)
 
 
+@pytest.mark.long
 async def test_all_three_killed_at_once_lose_nothing_acknowledged(cluster: list[Process]) -> None:
     """Acknowledged keys survive two kills of all nodes during proposals and snapshots."""
     acknowledged: set[str] = set()
@@ -125,6 +126,7 @@ async def test_all_three_killed_at_once_lose_nothing_acknowledged(cluster: list[
         assert acknowledged <= await keys_at(process, answer["commit"])
 
 
+@pytest.mark.long
 async def test_a_killed_leader_is_replaced_and_returns(cluster: list[Process]) -> None:
     """The others elect a new leader, and the killed node catches up after its restart."""
     leader = await leader_of(cluster)
@@ -138,6 +140,7 @@ async def test_a_killed_leader_is_replaced_and_returns(cluster: list[Process]) -
     assert acknowledged | {"after"} <= await keys_at(leader, answer["commit"])
 
 
+@pytest.mark.long
 async def test_a_killed_follower_delays_nobody(cluster: list[Process]) -> None:
     """The quorum continues without a follower, which catches up after its restart."""
     leader = await leader_of(cluster)

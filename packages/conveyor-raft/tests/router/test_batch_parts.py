@@ -106,6 +106,7 @@ def test_bytes_that_are_no_batch_are_refused(log):
         log(C.BatchPart(batch_id="b1", number=0, last=True, data=b"nonsense"))
 
 
+@pytest.mark.long
 def test_a_batch_that_is_too_large_is_never_proposed():
     """Splitting an oversized batch raises ValueError."""
     with pytest.raises(ValueError, match="too large"):

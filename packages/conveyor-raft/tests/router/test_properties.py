@@ -188,6 +188,7 @@ def apply(machine: RouterStateMachine, index: int, command: RouterCommand) -> bo
     return True
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @settings(derandomize=True)
 @given(history=histories, cut=st.integers(0, 50))
@@ -209,6 +210,7 @@ def test_every_replica_has_the_same_bytes(history, cut):
         assert late.snapshot() == live.snapshot()
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @settings(derandomize=True)
 @given(history=histories)

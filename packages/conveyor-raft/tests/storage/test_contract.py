@@ -20,6 +20,7 @@ def place(request: pytest.FixtureRequest, tmp_path: Path) -> Place:
     return lambda name: SQLiteLogStorage(tmp_path / name)
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 @pytest.mark.parametrize("check", STORAGE_CHECKS, ids=lambda check: check.__name__)
 async def test_storage(check: StorageCheck, place: Place) -> None:

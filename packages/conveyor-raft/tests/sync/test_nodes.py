@@ -90,6 +90,7 @@ def test_a_shared_node_needs_a_directory_and_a_factory(tmp_path):
         SharedRaftNode(config(tmp_path), KeyValueStateMachine())
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.slow
 def test_a_worker_calls_the_host_and_takes_over_from_it(tmp_path):

@@ -23,6 +23,7 @@ GUIDE = (Path(__file__).parents[4] / "docs" / "raft-web.md").read_text()
 FILES = re.compile(r"```python\n# (\S+)\n(.*?)```", re.DOTALL)
 
 
+@pytest.mark.long
 def test_the_synchronous_program(tmp_path):
     command = [sys.executable, "-c", dict(FILES.findall(GUIDE))["script.py"]]
     assert subprocess.check_output(command, cwd=tmp_path, text=True, timeout=60) == "b'green'\n"

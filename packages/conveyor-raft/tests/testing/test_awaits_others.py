@@ -25,6 +25,7 @@ def is_told_aside(name: str, arguments: tuple[Any, ...]) -> bool:
     return name == "on_written" or (name == "step" and isinstance(arguments[0].body, AppendAck))
 
 
+@pytest.mark.long
 def test_the_turn_that_is_left_out_would_have_nothing_to_do(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

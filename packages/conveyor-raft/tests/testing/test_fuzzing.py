@@ -35,6 +35,7 @@ APPEND = Message(
 )
 
 
+@pytest.mark.long
 def test_nothing_that_is_promised_breaks():
     """Every kind of bad input is tried, and all simulator invariants hold."""
     tried = Counter()
@@ -75,6 +76,7 @@ def test_a_decoder_that_raises_something_else_is_noticed(monkeypatch):
         decode_anything(b"", Counter())
 
 
+@pytest.mark.long
 def test_a_case_is_repeated_by_its_number(capsys, monkeypatch):
     """A failing case prints a command that replays it."""
     assert main(["--case", "3"]) == 0
@@ -97,6 +99,7 @@ def test_a_case_that_does_not_end_has_failed(capsys, monkeypatch):
     assert "TimeoutError: the case has taken 0.05 s of CPU" in capsys.readouterr().out
 
 
+@pytest.mark.long
 def test_the_command_says_what_it_tried(capsys):
     """The command reports the number of cases and of each kind of input."""
     assert main(["--minutes", "0", "--seed", "5"]) == 0

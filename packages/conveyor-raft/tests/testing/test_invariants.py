@@ -210,6 +210,7 @@ def test_a_leader_that_nobody_hears(world):
         rules.after_take(node, 1_000 + 2 * patience_ms + 50)
 
 
+@pytest.mark.long
 def test_a_leader_that_never_looks_who_is_there(monkeypatch):
     """The simulator detects a core that always considers its quorum reachable."""
     reached = "conveyor_raft.core.contact.Contact.reached_ms"

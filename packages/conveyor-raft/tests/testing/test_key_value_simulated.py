@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from conveyor_raft.machines.key_value import KeyValueCommand, KeyValueStateMachine
 from conveyor_raft.testing import Workload, simulate
 
@@ -35,6 +37,7 @@ class Everything(Workload):
         assert [key for key, _ in state.range()] == sorted(state)
 
 
+@pytest.mark.long
 def test_it_is_the_same_on_all_nodes_whatever_happens() -> None:
     """All nodes agree in ten simulated clusters with different faults."""
     counts = simulate(Everything(), seeds=range(10), events=1_500)

@@ -87,6 +87,7 @@ def history(rng, *, count, clients, values, model=REGISTER, unknown=0.0, lie=0.0
     return operations
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(8))
 def test_it_agrees_with_brute_force(seed):
     """The checker agrees with brute force on small histories, of which 30% are invalid."""
@@ -136,6 +137,7 @@ OPERATIONS = st.builds(
 )
 
 
+@pytest.mark.long
 @given(st.lists(OPERATIONS, max_size=6))
 @settings(max_examples=400, deadline=None)
 def test_any_small_history_gets_the_verdict_of_brute_force(operations):
@@ -143,6 +145,7 @@ def test_any_small_history_gets_the_verdict_of_brute_force(operations):
     assert bool(check_by_search(REGISTER, operations)) == brute_force(REGISTER, operations)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("lost", [0.0, 0.02])
 def test_ten_thousand_operations_of_fifteen_clients_on_one_key(lost):

@@ -58,6 +58,7 @@ class StumblingWorkload(KeyValueWorkload):
         return Stumbling()
 
 
+@pytest.mark.long
 def test_a_bug_of_a_state_machine_is_shown_by_its_commands_alone():
     """A state machine bug shrinks to its proposals, without any faults."""
     workload = StumblingWorkload()

@@ -105,6 +105,7 @@ def of(machine):
     return Wrong()
 
 
+@pytest.mark.long
 def test_a_good_state_machine_passes():
     """A correct machine passes, and the counters show that it was exercised."""
     counts = simulate(Counting(), seeds=range(8), events=1_500)
@@ -120,6 +121,7 @@ class Listing(Counter):
         return [{entry.command[0]: super().apply(entry)}]
 
 
+@pytest.mark.long
 def test_results_may_be_any_plain_values():
     """Results may be unhashable plain values."""
     assert simulate(of(Listing), seeds=range(8), events=1_500)["session_retries"] > 0
@@ -131,6 +133,7 @@ def test_a_class_is_no_workload():
         simulate(Counting)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("machine", "words"),
     [
@@ -174,6 +177,7 @@ def test_the_command_runs_a_workload(capsys):
     assert "0 failed" in capsys.readouterr().out
 
 
+@pytest.mark.long
 def test_sessions_that_are_missing_from_the_snapshot_are_found(monkeypatch):
     """Losing session results in a snapshot violates "exactly once"."""
     restore = SessionLayer.restore
@@ -193,6 +197,7 @@ def _trusting(self, captured):
     self._layer.restore(data)
 
 
+@pytest.mark.long
 def test_answers_before_agreement_are_not_linearizable(monkeypatch):
     """The simulator detects a machine that sometimes returns the previous result."""
     apply = KeyValueStateMachine.apply
@@ -219,6 +224,7 @@ class Overlooking(KeyValueWorkload):
         return KeyValueResult(False, None) if len(state) % 3 == 0 else seen
 
 
+@pytest.mark.long
 def test_reads_are_part_of_the_history():
     """Stale read results are detected as linearizability violations."""
     rules = {run_seed(seed, events=1_500, workload=Overlooking()).rule for seed in range(12)}

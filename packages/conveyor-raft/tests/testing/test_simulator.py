@@ -16,6 +16,7 @@ from conveyor_raft.testing.world import World
 COMMAND = (sys.executable, "-m", "conveyor_raft.testing.simulator")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("first", [0, 8, 16, 24])
 def test_every_rule_holds_under_faults(first):
     """A short simulation passes; `nox -s simulate` runs the long one."""
@@ -24,6 +25,7 @@ def test_every_rule_holds_under_faults(first):
     assert all(result.events >= 2_500 for result in results)
 
 
+@pytest.mark.long
 def test_the_faults_really_happen():
     """Every kind of fault occurs in some seed, so that a passing run is meaningful."""
     missing = {
@@ -41,6 +43,7 @@ def test_the_faults_really_happen():
     assert missing == set()
 
 
+@pytest.mark.long
 def test_a_seed_is_a_run_under_any_hash_seed():
     """A seed gives the same event digest under different values of PYTHONHASHSEED."""
     digests = set()
@@ -100,6 +103,7 @@ def test_a_budget_ends_the_run(capsys):
     assert "the budget of 1e-09 s ends before seed 0" in capsys.readouterr().out
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_several_processes_find_the_same():
     """A parallel run gives each seed the same digest as a serial run."""
@@ -137,6 +141,7 @@ def test_a_state_machine_that_is_not_deterministic_is_noticed(monkeypatch):
     assert caught.value.name == "state machine safety"
 
 
+@pytest.mark.long
 def test_the_command_says_what_the_seeds_have_reached(capsys):
     """The report lists fault coverage, messages by role, and combinations never reached."""
     assert main(["--seeds", "4", "--events", "1500", "--jobs", "1"]) == 0

@@ -25,6 +25,7 @@ def make(request: pytest.FixtureRequest) -> MakeTransport:
     return lambda address: GrpcTransport(address or "127.0.0.1:0")
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 @pytest.mark.parametrize("check", TRANSPORT_CHECKS, ids=lambda check: check.__name__)
 async def test_transport(check: TransportCheck, make: MakeTransport) -> None:

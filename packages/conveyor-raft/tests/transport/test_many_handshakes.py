@@ -55,6 +55,7 @@ def files_and_context(folder: Path) -> tuple[list[str], ssl.SSLContext]:
     return [str(path) for path in (tls.key, tls.certificate, tls.ca)], context
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_server_lives_through_many_handshakes_at_once(tmp_path: Path) -> None:
     """The server survives concurrent handshakes during certificate renewals."""

@@ -126,6 +126,7 @@ NOBODY = (
 SERVER_ONLY = [ExtendedKeyUsageOID.SERVER_AUTH]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("dial", "code"),
     [
@@ -243,6 +244,7 @@ async def chatting(nodes: Nodes) -> AsyncIterator[None]:
     task.cancel()
 
 
+@pytest.mark.long
 async def test_renewal_loses_no_message_and_no_connection(nodes: Nodes) -> None:
     """Renewing certificates and rotating the CA under load loses no message or connection."""
     for node_id in (1, 2, 3):

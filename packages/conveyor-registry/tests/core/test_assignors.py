@@ -53,6 +53,7 @@ def test_complete_even_and_least_movement(count, crew, past):
     assert assign(range(count), sorted(crew, reverse=True), result) == result
 
 
+@pytest.mark.long
 @settings(max_examples=100, deadline=None, derandomize=True)
 @given(
     allowed=st.lists(st.sets(st.integers(0, 4)), max_size=12),

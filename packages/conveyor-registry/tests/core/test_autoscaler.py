@@ -24,6 +24,7 @@ def after(*samples: LoadSample, **policy: int) -> Autoscaler:
     return scaler
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(20))
 def test_replicas_follow_demand_and_settle(seed: int) -> None:
     """Each load lasts an hour. Samples are lost, and the stage is blocked at the start."""

@@ -62,6 +62,7 @@ def test_only_members_get_shares_and_can_pause_the_limit() -> None:
     assert leader.grant("a", 1, 500).pause_ms == 1_500
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(10))
 def test_shares_stay_disjoint_when_messages_are_lost_repeated_or_late(seed: int) -> None:
     chance, sidecars = Random(seed), Sidecars("abcd")

@@ -87,6 +87,7 @@ def test_a_freeze_allows_failover_and_the_plan_shows_its_end(world):
     assert "1 at a time" in after
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(10))
 def test_churn_leaves_no_partition_unread_and_ends_balanced(world, seed):
     random, live = Random(seed), {"first"}

@@ -17,6 +17,7 @@ from conveyor_router.reported_settings import reported_settings
 PASSPHRASE = "correct horse battery"
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_the_authority_is_attached_only_with_a_usable_passphrase(
     tmp_path: Path, caplog: pytest.LogCaptureFixture

@@ -48,6 +48,7 @@ def judged(*tallies: TrialTally, is_serving: bool = True) -> Judge:
     return judge
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("stable", "canary", "expected"),
     [

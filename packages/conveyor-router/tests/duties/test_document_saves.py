@@ -68,6 +68,7 @@ async def test_each_change_is_saved_and_what_is_idle_costs_nothing() -> None:
     assert router.plane.documents_s is None
 
 
+@pytest.mark.long
 async def test_a_store_that_fails_is_told_once_and_misses_nothing(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

@@ -78,6 +78,7 @@ async def test_irregular_heartbeats_give_steady_figures(bench):
     assert bench.column("backlog") == {}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(4))
 async def test_silences_and_new_leaders_never_distort_a_rate(bench, seed):
     chance = bench.chance = random.Random(seed)

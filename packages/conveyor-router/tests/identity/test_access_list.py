@@ -210,6 +210,7 @@ async def test_a_follower_reports_what_it_has_seen(
     assert leader.valid(await three.leader.state())[ANN.path] == Validity(1000, 1000 * 2**32)
 
 
+@pytest.mark.long
 @pytest.mark.processes
 async def test_a_router_renews_no_revoked_certificate_before_it_has_loaded_revocations(
     secured: IssuingRouter, monkeypatch: pytest.MonkeyPatch

@@ -50,6 +50,7 @@ async def shown(router: IssuingRouter, own: Credentials) -> AsyncIterator[aiohtt
     await asyncio.wait([serving])
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.asyncio
 async def test_a_browser_sees_what_the_signer_of_its_pass_may(
@@ -92,6 +93,7 @@ async def test_a_browser_sees_what_the_signer_of_its_pass_may(
         assert await seen(ann_seeing) == 401
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.asyncio
 async def test_a_browser_does_what_the_signer_of_its_pass_may(

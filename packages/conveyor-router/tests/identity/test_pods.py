@@ -96,6 +96,7 @@ async def pod(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[
         await router
 
 
+@pytest.mark.long
 async def test_a_service_account_that_is_named_is_an_operator(pod: Pod) -> None:
     """Its name comes from Kubernetes, not from the request. Other accounts become sidecars."""
     who, security = await pod.joined("conveyor:controller")
@@ -112,6 +113,7 @@ async def test_a_service_account_that_is_named_is_an_operator(pod: Pod) -> None:
         await pod.joined("another")
 
 
+@pytest.mark.long
 async def test_strangers_keep_no_pod_from_joining(pod: Pod) -> None:
     """The pods' connection key is public, so each host has its own limits."""
     stranger = pod_security((pod.folder / "ca.pem").read_bytes(), "conveyor", time.time())
@@ -120,6 +122,7 @@ async def test_strangers_keep_no_pod_from_joining(pod: Pod) -> None:
         assert str((await pod.joined("conveyor:default"))[0]).startswith("sidecar a-pod-")
 
 
+@pytest.mark.long
 async def test_a_pod_gets_no_name_but_its_own(pod: Pod) -> None:
     """It cannot take the name of another pod's sidecar or workers.
 
@@ -134,6 +137,7 @@ async def test_a_pod_gets_no_name_but_its_own(pod: Pod) -> None:
     assert (await pod.joined("conveyor:second", second))[0].name == second
 
 
+@pytest.mark.long
 async def test_the_longest_name_of_a_pod_leaves_room_for_further_processes(pod: Pod) -> None:
     """The name also differs from that of a pod with the same prefix."""
     name = sidecar_of_pod("conveyor", LONG)

@@ -76,6 +76,7 @@ def registration(boot: str) -> sidecar_pb2.RegisterSidecarRequest:
     )
 
 
+@pytest.mark.long
 async def test_a_join_token_is_used_once(secured: IssuingRouter) -> None:
     """A retry of the same request counts as the same use, as its response may be lost."""
     token, key = await token_for(secured, "reader", uses=1), new_key()
@@ -85,6 +86,7 @@ async def test_a_join_token_is_used_once(secured: IssuingRouter) -> None:
         await join(token, "mallory")
 
 
+@pytest.mark.long
 async def test_old_words_of_a_sidecar_change_nothing(secured: IssuingRouter) -> None:
     """Position commits and heartbeats from before its restart are ignored."""
 
@@ -130,6 +132,7 @@ async def test_old_words_of_a_sidecar_change_nothing(secured: IssuingRouter) -> 
         assert time.monotonic() - began > LEASE_S / 2
 
 
+@pytest.mark.long
 async def test_nobody_takes_the_name_of_a_sidecar_that_lives(secured: IssuingRouter) -> None:
     """A sidecar token is not enough. A sidecar that lost its disk can rejoin after a lease."""
     token = await token_for(secured, "sidecar", uses=2)
@@ -149,6 +152,7 @@ async def test_nobody_takes_the_name_of_a_sidecar_that_lives(secured: IssuingRou
         await join(token, "b")
 
 
+@pytest.mark.long
 async def test_a_sidecar_vouches_for_its_own_processes(secured: IssuingRouter) -> None:
     """It cannot get certificates for any other identity."""
     key = request_for(new_key())
@@ -172,6 +176,7 @@ async def test_a_sidecar_vouches_for_its_own_processes(secured: IssuingRouter) -
             await IdentityClient(channel).renew(key, worker=2)
 
 
+@pytest.mark.long
 async def test_who_is_revoked_takes_along_whom_he_has_vouched_for(secured: IssuingRouter) -> None:
     """This covers workers that never registered, and the workers of workers."""
     key, presented = new_key(), []
@@ -194,6 +199,7 @@ async def test_who_is_revoked_takes_along_whom_he_has_vouched_for(secured: Issui
     assert await join(token, "b") == Principal(Role.SIDECAR, "b", "default")
 
 
+@pytest.mark.long
 async def test_whose_request_does_not_arrive_keeps_nobody_with_his_token_waiting(
     secured: IssuingRouter,
 ) -> None:

@@ -74,6 +74,7 @@ def self_signed() -> Issued:
     return Issued(certificate.public_bytes(serialization.Encoding.PEM), key_pem(key))
 
 
+@pytest.mark.long
 async def test_strangers_and_odd_certificates_are_refused(secured: IssuingRouter) -> None:
     """Tests the client port. `conveyor-raft/tests/transport/test_tls.py` tests the other."""
     issuer = secured.issuer
@@ -114,6 +115,7 @@ async def test_strangers_and_odd_certificates_are_refused(secured: IssuingRouter
         assert (await status(channel)).role == "leader"
 
 
+@pytest.mark.long
 async def test_nobody_but_routers_calls_the_port_of_raft(secured: IssuingRouter) -> None:
     """Sidecars and users are denied for every method, including future ones."""
 
@@ -131,6 +133,7 @@ async def test_nobody_but_routers_calls_the_port_of_raft(secured: IssuingRouter)
     assert (after.term, after.members, after.role) == (before.term, before.members, "leader")
 
 
+@pytest.mark.long
 async def test_a_router_speaks_for_itself_alone(secured: IssuingRouter) -> None:
     """Node 3's certificate cannot be used to act as node 2."""
     third = secured.issue(Principal(Role.ROUTER, "3"))
@@ -164,6 +167,7 @@ async def ended(stream: Any) -> grpc.StatusCode:
     return grpc.StatusCode.OK
 
 
+@pytest.mark.long
 async def test_a_connection_does_not_outlive_its_certificate(secured: IssuingRouter) -> None:
     """Open streams end, and the next call on the same connection is rejected."""
     brief = secured.issue(ANN, valid_for=3)
@@ -174,6 +178,7 @@ async def test_a_connection_does_not_outlive_its_certificate(secured: IssuingRou
         assert await code_of(status(channel)) is UNAUTHENTICATED
 
 
+@pytest.mark.long
 async def test_who_is_revoked_is_out_within_seconds(secured: IssuingRouter) -> None:
     """The identity's streams end, and its next call is rejected."""
     bob = secured.issue(Principal(Role.OPERATOR, "bob"))
@@ -242,6 +247,7 @@ def answer_to(
     return heard
 
 
+@pytest.mark.long
 @pytest.mark.filterwarnings("ignore:ssl.TLSVersion.TLSv1_1 is deprecated")
 async def test_only_tls_1_3_is_spoken(secured: IssuingRouter, tmp_path: Path) -> None:
     """The library would accept 1.2, so the router rejects it with a status code."""
@@ -256,6 +262,7 @@ async def test_only_tls_1_3_is_spoken(secured: IssuingRouter, tmp_path: Path) ->
         assert not await asyncio.to_thread(answer_to, secured, tmp_path, version, alpn=False)
 
 
+@pytest.mark.long
 async def test_nobody_is_led_from_http_1_to_plain_http_2(secured: IssuingRouter) -> None:
     """Neither an upgrade nor prior knowledge yields plaintext HTTP/2."""
     host, _, port = secured.address.rpartition(":")
@@ -276,6 +283,7 @@ async def test_nobody_is_led_from_http_1_to_plain_http_2(secured: IssuingRouter)
         writer.close()
 
 
+@pytest.mark.long
 async def test_only_readers_see_what_there_is_and_nothing_is_for_debugging(
     secured: IssuingRouter,
 ) -> None:

@@ -148,6 +148,7 @@ def large_pipeline(cluster: Any, name: str) -> bytes:
     return cluster.pipeline(name, stages=stages)
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_what_is_larger_than_a_log_entry_takes_effect_together(cluster: Any) -> None:
     """This also holds next to the leftovers of an apply whose router died."""
@@ -176,6 +177,7 @@ async def test_what_is_larger_than_a_log_entry_takes_effect_together(cluster: An
     assert outcomes(await patient.apply(documents)) == [UNCHANGED] * 20
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_thousand_small_pipelines_are_one_apply(cluster: Any) -> None:
     """One more is rejected with the limit."""

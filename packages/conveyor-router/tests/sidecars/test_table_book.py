@@ -203,6 +203,7 @@ def request(sidecar_id: str, boot_id: str = "b1", **fields: object) -> wire.Watc
     return wire.WatchTableRequest(sidecar_id=sidecar_id, boot_id=boot_id, **fields)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(6))
 def test_tables_that_follow_step_by_step_are_those_of_the_state(
     seed: int, monkeypatch: pytest.MonkeyPatch

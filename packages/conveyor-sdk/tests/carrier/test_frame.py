@@ -92,6 +92,7 @@ def test_selecting_is_selecting_rows(rows, data):
     assert Frame.from_wire(selected.to_wire()) == selected
 
 
+@pytest.mark.long
 @given(st.lists(ROWS, min_size=1, max_size=4))
 def test_merging_is_concatenating_rows(parts):
     """merge(frames) holds the rows of all, in order, whatever origins they share."""
@@ -160,6 +161,7 @@ def test_lineage_and_paths_are_the_same_in_every_process():
     assert mix(2558397438710738522, "enrich", 1) == 14430473293382243595
 
 
+@pytest.mark.long
 @settings(max_examples=100)
 @given(ROWS, st.binary(max_size=40), st.integers(0, 400))
 def test_bytes_that_are_no_frame_are_refused(rows, noise, place):

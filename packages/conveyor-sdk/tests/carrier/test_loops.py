@@ -101,6 +101,7 @@ def without_loops(function, *arguments):
         return outcome(function, *arguments)
 
 
+@pytest.mark.long
 @settings(max_examples=200)
 @given(damaged(ANSWERS) | st.binary(max_size=30), st.booleans())
 @example(b"\x12\x02\x1a\x00\x12\x80\x00", True)
@@ -114,6 +115,7 @@ def test_a_damaged_answer_is_the_same_to_all(data, opened):
     assert outcome(split, data) == without_loops(split, data)
 
 
+@pytest.mark.long
 @settings(max_examples=200)
 @given(damaged(BATCHES) | st.binary(max_size=30), st.booleans())
 def test_a_damaged_batch_is_the_same_to_all(data, opened):

@@ -33,6 +33,7 @@ def tcp_pair() -> tuple[socket.socket, socket.socket]:
         return near, far
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("pair", [socket.socketpair, tcp_pair])
 def test_pieces_arrive_in_their_order(
     pair: Callable[[], tuple[socket.socket, socket.socket]],

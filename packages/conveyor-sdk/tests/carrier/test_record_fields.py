@@ -112,6 +112,7 @@ def test_a_source_takes_only_records_without_faults() -> None:
     assert len(expected) > 300
 
 
+@pytest.mark.long
 def test_damaged_fields_are_parsed_as_by_protobuf() -> None:
     chance = random.Random(4)
     for _ in range(3_000):

@@ -137,6 +137,7 @@ def read(data):
     )
 
 
+@pytest.mark.long
 @settings(max_examples=200)
 @given(
     st.lists(st.tuples(PAYLOADS, FIELDS), max_size=4),
@@ -189,6 +190,7 @@ def test_some_records_of_a_request():
     assert request.select([1]).others == [b"\x12\x01k"]
 
 
+@pytest.mark.long
 def test_the_fields_around_a_payload_are_kept_however_many_there_are() -> None:
     """Many fields around a payload are kept without quadratic copying."""
     keys = b"\x12\x01k" * (1_000_000 if native.COMPILED else 10)

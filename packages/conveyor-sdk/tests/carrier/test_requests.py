@@ -78,6 +78,7 @@ def test_fields_in_any_order_are_taken_apart(first, second):
     assert (answer.batch_id, list(answer.parents)) == (7, [1, 2])
 
 
+@pytest.mark.long
 @given(RECORDS, st.integers(0, 2**64 - 1))
 def test_an_answer_says_whose_it_is(records, batch_id):
     """The batch ID is found anywhere in a response, and its last occurrence wins."""

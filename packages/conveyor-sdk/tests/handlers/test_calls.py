@@ -271,6 +271,7 @@ async def test_an_answer_has_a_bound():
     assert [(f.index, f.kind) for f in answer.failures] == [(3, BUSY), (4, BUSY)]
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_details_share_a_bound():
     """Stack traces share one size limit, so that the response can still be sent."""

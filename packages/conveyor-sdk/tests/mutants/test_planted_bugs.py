@@ -20,6 +20,7 @@ def test_every_patch_matches_exactly_once(bug: PlantedBug) -> None:
         assert f"def {name.partition('[')[0]}(" in (TESTS / path).read_text()
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_the_simulator_finds_a_planted_bug() -> None:
     """The simulator detects one mutant; `nox -s mutants -- sdk` runs all of them."""

@@ -85,6 +85,7 @@ def forking(program):
     return lambda how, port: program(f"HOW = {how!r}\n{textwrap.dedent(FORKING)}", PORT=port)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["forked", "bare", "run_command"])
 def test_a_signal_for_a_child_is_not_one_for_the_service(how, free_port, forking, connected):
     """The service keeps serving when handlers send SIGTERM to their children."""
@@ -100,6 +101,7 @@ def test_a_signal_for_a_child_is_not_one_for_the_service(how, free_port, forking
         assert "Traceback" not in err
 
 
+@pytest.mark.long
 def test_a_pool_in_a_loop_that_serves_beside_other_things(free_port, program, connected):
     """Forked children do not trigger the signal handlers of a program that embeds `Server`."""
     text = """
@@ -129,6 +131,7 @@ def test_a_pool_in_a_loop_that_serves_beside_other_things(free_port, program, co
         assert process.returncode == 0, err
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["spawned", "served"])
 def test_pools_that_start_anew_work_in_handlers(how, tmp_path, free_port, connected):
     """`spawn` and `forkserver` pools work if the program is an importable file."""
@@ -149,6 +152,7 @@ def test_pools_that_start_anew_work_in_handlers(how, tmp_path, free_port, connec
         process.kill()
 
 
+@pytest.mark.long
 def test_a_worker_that_outlives_its_service_keeps_nothing_of_it(free_port, forking, connected):
     """A surviving worker keeps neither the connections nor the port of a killed service."""
     port = free_port()
@@ -172,6 +176,7 @@ def test_a_worker_that_outlives_its_service_keeps_nothing_of_it(free_port, forki
             os.kill(worker, signal.SIGKILL)
 
 
+@pytest.mark.long
 def test_ctrl_c_leaves_a_service_the_workers_that_it_needs(free_port, program, connected):
     """The call in flight completes when SIGINT reaches the whole process group."""
     port = free_port()
@@ -186,6 +191,7 @@ def test_ctrl_c_leaves_a_service_the_workers_that_it_needs(free_port, program, c
         assert "Traceback" not in err
 
 
+@pytest.mark.long
 def test_forks_in_the_midst_of_calls(free_port, program, connected):
     """Forking while gRPC is busy in other threads hangs no child and fails no call."""
     text = """
@@ -211,6 +217,7 @@ def test_forks_in_the_midst_of_calls(free_port, program, connected):
         assert process.returncode == 0, err
 
 
+@pytest.mark.long
 def test_children_that_may_crash_are_announced(free_port, program, connected):
     """If gRPC was imported before the SDK, a fork logs one warning with the remedy."""
     text = """

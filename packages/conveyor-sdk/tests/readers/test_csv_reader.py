@@ -185,6 +185,7 @@ TOP_LINES = [
 BODY_LINES = ["", "1,2", "3,4.5", "Ann,ok", "Bob,4", "foo", "7", "x,y,z", "1,2,3", "#fff,white"]
 
 
+@pytest.mark.long
 def test_resuming_at_any_offset_gives_the_rest_of_the_first_read(tmp_path):
     path, resumed = tmp_path / "rows.csv", 0
     for seed in range(1000):
@@ -211,6 +212,7 @@ CELLS = ["", "Ada", "New York", "n/a", "a, b", "a;b", "x|y", 'say "hi"', "a\r\nb
 NUMBERS = ["", "7", "-1.5", "12,50", "2026-03-04"]
 
 
+@pytest.mark.long
 def test_written_tables_are_read_back_whatever_their_dialect(read, monkeypatch):
     for seed in range(400):
         chance = random.Random(seed)

@@ -53,6 +53,7 @@ def is_accepted(data: bytes, *, skips_others: bool = True) -> bool:
     return table is not None
 
 
+@pytest.mark.long
 @settings(max_examples=50, deadline=None, derandomize=True, suppress_health_check=["too_slow"])
 @given(st.lists(ROW, min_size=1, max_size=4))
 def test_flat_rows_are_accepted(rows: list[dict]) -> None:
@@ -61,6 +62,7 @@ def test_flat_rows_are_accepted(rows: list[dict]) -> None:
     assert not is_accepted(data, skips_others=False)
 
 
+@pytest.mark.long
 def test_damaged_lines_are_declined_or_parsed_as_by_arrow() -> None:
     chance, count, accepted = random.Random(0), 3000, 0
     for _ in range(count):
@@ -80,6 +82,7 @@ def test_a_bad_line_is_declined(pairs: str) -> None:
     assert not is_accepted(f"{{{pairs}}}\n".encode())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("filler", ["a", "#", " ", "]", "é"])
 def test_every_byte_of_a_long_string_is_checked(filler: str) -> None:
     for at in range(17):

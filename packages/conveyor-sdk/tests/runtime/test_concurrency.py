@@ -170,6 +170,7 @@ async def test_a_call_is_answered_well_before_its_time_out(concurrency, clock):
     assert handled
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 @pytest.mark.parametrize("batched", [False, True])
 @pytest.mark.parametrize("seconds", [0.8, 1.6])

@@ -63,6 +63,7 @@ async def test_who_waits_no_longer_passes_the_turn_on() -> None:
     assert await asyncio.wait_for(credit.available(), 10) == 5
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_partitions_that_are_opened_together_are_asked_for_once() -> None:
     """Opening many partitions rarely calls `partitions`, yet a new one is found at once."""

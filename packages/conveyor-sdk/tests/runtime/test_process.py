@@ -46,6 +46,7 @@ run(drain={drain})
 """
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_drains(number, free_port, program, connected):
@@ -112,6 +113,7 @@ def test_a_second_signal_ends_the_drain(free_port, program, connected):
             call.result()
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.parametrize("first", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_that_is_repeated_by_a_process_manager(first, free_port, program, connected):
@@ -142,6 +144,7 @@ def test_signals_that_are_heard_in_the_wrong_order_are_one_wish():
     assert wish.insisted.is_set()
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_the_first_free_port_of_the_range_is_taken(program):
     """A program takes the next free port of the range, and fails if none is free."""

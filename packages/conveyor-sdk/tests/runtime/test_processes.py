@@ -130,6 +130,7 @@ def read_until(process, text):
         assert line
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_signal_drains_all_processes(busy_child):
     process, child, call, _ = busy_child
@@ -142,6 +143,7 @@ def test_a_signal_drains_all_processes(busy_child):
     assert (process.returncode, is_running(child)) == (0, False)
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_second_interrupt_stops_all_processes(busy_child):
     process, child, _, _ = busy_child
@@ -152,6 +154,7 @@ def test_a_second_interrupt_stops_all_processes(busy_child):
     assert not is_running(child)
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_crashed_child_fails_the_program(busy_child):
     process, child, _, _ = busy_child

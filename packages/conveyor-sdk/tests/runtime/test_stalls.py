@@ -19,6 +19,7 @@ async def idle(value: int) -> None:
     pass
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_code_that_blocks_the_loop_is_named_once(caplog: pytest.LogCaptureFixture) -> None:
     """The warning names the file, line and function, and suggests a remedy."""

@@ -197,6 +197,7 @@ def test_a_record_gives_its_type_and_headers_to_a_table():
     assert (batch.records[0].type, dict(batch.records[0].headers)) == ("t", {"a": "b"})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("output", [ROWS, WHOLE])
 def test_large_tables_are_sliced_and_bad_rows_are_dead_letters(output):
     texts, times = ["x" * 100_000] * 100, ["2026-01-01T12:00:00Z"] * 100
@@ -264,6 +265,7 @@ async def test_a_table_waits_only_for_credit_and_the_generator_waits_with_it():
     stream.serving.cancel()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 def test_run_pipeline_repeats_the_cuts_of_a_source_that_it_reopens_after_a_crash(tmp_path, seed):
     starts = []

@@ -176,6 +176,7 @@ def test_order_key_splits_tables_by_key(before: Any) -> None:
         run_pipeline(source_of([]), order="keys")  # type: ignore[arg-type]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "options", [{"batch": 1}, *({"crashes": 0.3, "seed": seed} for seed in range(4))], ids=str
 )

@@ -125,6 +125,7 @@ def outcome(stage: Any, **options: Any) -> tuple[str, int]:
     return repr(result.written), len(result.dead_letters)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("options", [{"batch": 3}, {"batch": 100}, {"crashes": 0.3, "seed": 1}])
 def test_results_of_records_do_not_depend_on_batching(options: dict[str, Any]) -> None:
     for declare in (

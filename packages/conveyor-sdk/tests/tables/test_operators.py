@@ -284,6 +284,7 @@ def test_a_changed_join_stops_the_stage(change: dict[str, Any], tmp_path: Path) 
         assert "the declaration has changed" in stopped.dead_letters[0].reason
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "declare",
     [

@@ -188,6 +188,7 @@ def aggregating(kind: str) -> Any:
     return aggregate("sums", window=WINDOWS[kind][0], by=["shop", "till"], **measures)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("kind", WINDOWS)
 def test_aggregate(kind: str, seed: int) -> None:
@@ -198,6 +199,7 @@ def test_aggregate(kind: str, seed: int) -> None:
     assert bag(result.written) == bag(aggregated(kind, table))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 def test_each_row_is_counted_or_is_a_late_dead_letter(seed: int) -> None:
     chance = random.Random(seed)
@@ -208,6 +210,7 @@ def test_each_row_is_counted_or_is_a_late_dead_letter(seed: int) -> None:
     assert bag(result.written) == bag(aggregated("tumbling", without_late(table, result)))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("kind", ["tumbling", "sliding", "session"])
 def test_no_result_is_late_for_a_downstream_aggregation(kind: str, seed: int) -> None:
@@ -226,6 +229,7 @@ def test_no_result_is_late_for_a_downstream_aggregation(kind: str, seed: int) ->
     assert bag(result.written) == bag(ends)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("how", ["inner", "left"])
 @pytest.mark.parametrize("within", [(-60, 0), (0, 180), (-240, -60)])
@@ -257,6 +261,7 @@ def test_join(within: tuple[int, int], how: Any, seed: int) -> None:
     assert bag(result.written) == bag(expected)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("minutes", [0, 40, 600])
 def test_deduplicate(minutes: int, seed: int) -> None:

@@ -148,6 +148,7 @@ def test_a_widening_schema_is_not_taken_for_nondeterminism() -> None:
     assert len(run_pipeline(source_of(rows), same, crashes=0.5, seed=1).written) == 30
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(4))
 def test_bad_rows_with_crashes_change_state_and_database_once(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
@@ -195,6 +196,7 @@ def test_a_row_that_conflicts_with_another_row_of_its_table_is_found(tmp_path: P
     assert (written(result), dead(result)) == ([7, 1, 2, 3, 4], [7])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "bad", [{0}, {0, 1, 999}, set(range(BAD_ROWS_MAX + 50)), set(range(1, 1000))], ids=len
 )

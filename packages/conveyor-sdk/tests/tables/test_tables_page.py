@@ -61,6 +61,7 @@ def test_orders_are_priced_and_a_negative_one_is_rejected() -> None:
     assert [letter.reason for letter in result.dead_letters] == ["qty is negative"]
 
 
+@pytest.mark.long
 def test_the_example_scores_every_flight_once_and_predicts_well(example: dict[str, Any]) -> None:
     services = (example[name] for name in ("departures", "scored", "scores"))
     run_pipeline(*services, resume={"0": 94_000}, crashes=0.2)

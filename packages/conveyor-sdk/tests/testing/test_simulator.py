@@ -11,6 +11,7 @@ from sdk_harness.simulator import main, play
 from sdk_harness.world import FAULTS, SINKS
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_the_laws_hold_in_storms_that_have_every_fault() -> None:
     """The invariants hold under every fault; `nox -s simulate -- sdk` runs more seeds."""
@@ -19,6 +20,7 @@ def test_the_laws_hold_in_storms_that_have_every_fault() -> None:
     assert set(sum((outcome.faults for outcome in outcomes), Counter())) == set(FAULTS)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_seed_is_the_same_each_time(capsys: pytest.CaptureFixture[str]) -> None:
     """A seed is deterministic, so the command printed on a failure replays it."""

@@ -375,6 +375,7 @@ HINTS = st.recursive(
 )
 
 
+@pytest.mark.long
 @seed(1)
 @settings(max_examples=150)
 @given(HINTS, st.data())
@@ -397,6 +398,7 @@ JSON = st.recursive(
 )
 
 
+@pytest.mark.long
 @seed(1)
 @settings(max_examples=150)
 @given(HINTS, JSON)

@@ -291,6 +291,7 @@ class Fed(Harness):
         return effects
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("slow", list(Slow))
 def test_a_stuck_branch_stops_the_others_only_where_it_blocks(slow: Slow) -> None:
     """Only a blocking edge stalls the other branch, and memory stays bounded under every policy."""

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from conveyor_sidecar.core.effects import (
     CallService,
     CommitPositions,
@@ -142,6 +144,7 @@ def test_a_stream_that_fails_while_partitions_are_opened_is_begun_anew() -> None
     assert len(opened(bench)) == 3 * OPENED_MAX
 
 
+@pytest.mark.long
 def test_many_partitions_are_given_back_one_by_one() -> None:
     bench = reading(MANY)
     table(bench, MANY, revision=2, draining=True)

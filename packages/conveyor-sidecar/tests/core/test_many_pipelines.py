@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from conveyor_sidecar.core.effects import CallService, OpenSource
 from conveyor_sidecar.core.events import (
     CallFinished,
@@ -43,6 +45,7 @@ def full(pipelines: int) -> tuple[Harness, list[CallService]]:
     return bench, calls[gone:]
 
 
+@pytest.mark.long
 def test_a_record_costs_the_same_however_many_pipelines_wait_for_room() -> None:
     """Freed room wakes one waiting pipeline, without polling the others."""
     taken = []
@@ -53,6 +56,7 @@ def test_a_record_costs_the_same_however_many_pipelines_wait_for_room() -> None:
     assert taken[1] < 1.5 * taken[0]
 
 
+@pytest.mark.long
 def test_ten_times_the_pipelines_take_ten_times_as_long_to_start() -> None:
     """Starting a pipeline does not scan the other pipelines."""
     taken = []

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -32,6 +33,7 @@ steps = st.lists(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=150, deadline=None)
 @given(steps)
 def test_a_sink_s_memory_is_exact(history: list) -> None:
@@ -70,6 +72,7 @@ dones = st.tuples(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=150, deadline=None)
 @given(st.integers(0, 12), st.lists(dones, max_size=6))
 def test_done_releases_what_it_names_once(frames: int, words: list) -> None:

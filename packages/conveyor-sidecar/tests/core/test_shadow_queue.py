@@ -9,6 +9,7 @@ from conveyor_sidecar.core import shadow_queue as bounds
 from conveyor_sidecar.core.shadow_queue import Copy, Result, ShadowQueue
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(20))
 def test_slow_hung_and_crashing_shadows(seed: int) -> None:
     rng, queue = random.Random(seed), ShadowQueue[int](1.0)

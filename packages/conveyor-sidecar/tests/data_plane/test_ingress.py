@@ -176,6 +176,7 @@ async def test_a_dead_letter_is_an_end_too(router, sidecar, free_port, tmp_path)
     assert letter.reason == "never"
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_stuck_sink_stops_the_application(router, sidecar, free_port, collected) -> None:
     """A stuck sink exhausts the credit, and a client that ignores that is rejected."""

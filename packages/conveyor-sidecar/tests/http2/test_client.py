@@ -159,6 +159,7 @@ async def echoed(client: Http2Client, messages: list[bytes]) -> None:
     await writing
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.asyncio
 @pytest.mark.parametrize("kind", KINDS)
@@ -224,6 +225,7 @@ async def test_a_unix_socket(tmp_path) -> None:
         await echoed(client, [b"near"])
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.asyncio
 @pytest.mark.parametrize("kind", KINDS)
@@ -314,6 +316,7 @@ async def test_a_server_that_is_killed_fails_all_calls(aio) -> None:
         assert client.closed
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.asyncio
 async def test_a_server_that_hangs_is_noticed(aio, monkeypatch) -> None:
@@ -335,6 +338,7 @@ async def test_a_server_that_hangs_is_noticed(aio, monkeypatch) -> None:
     assert client.closed
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.asyncio
 async def test_keep_alive_pings_of_a_server_are_answered(aio) -> None:

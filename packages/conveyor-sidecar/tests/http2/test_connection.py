@@ -123,6 +123,7 @@ def test_messages_come_whole_however_they_are_cut(messages, frame_bytes, padding
     assert not connection.streams
 
 
+@pytest.mark.long
 @settings(max_examples=200, deadline=None)
 @given(
     pieces=st.lists(

@@ -18,6 +18,7 @@ QUICK = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
 def test_every_patch_matches_exactly_once(bug: PlantedBug) -> None:
     """Every mutant applies to the current source, and the tests that it names exist."""
@@ -26,6 +27,7 @@ def test_every_patch_matches_exactly_once(bug: PlantedBug) -> None:
         assert (TESTS / path).exists()
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("name", QUICK)
 def test_the_simulator_finds_the_planted_bug(name: str) -> None:

@@ -22,6 +22,7 @@ def fully_protected(stage: Stage, seed: int, version: int) -> Stage:
     )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("worlds", [5, pytest.param(60, marks=pytest.mark.long)])
 def test_limits_canaries_zones_and_breakers_combine(
     worlds: int, monkeypatch: pytest.MonkeyPatch

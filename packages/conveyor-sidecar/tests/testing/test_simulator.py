@@ -58,6 +58,7 @@ def test_every_kind_of_edge_occurs_in_the_first_seeds() -> None:
     assert {slow for world in worlds for slow in world.slow.values()} == set(Slow) - {Slow.BLOCK}
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_seed_reproduces_everything() -> None:
     """A run's digest depends only on its seed, not on the process or its hash seed."""
@@ -84,6 +85,7 @@ def test_the_command_tells_the_tale_of_a_seed(capsys: pytest.CaptureFixture[str]
     assert "seed 1 is clean" in told
 
 
+@pytest.mark.long
 def test_the_command_counts_seeds_and_faults(capsys: pytest.CaptureFixture[str]) -> None:
     """The summary says how many seeds ran."""
     assert simulator.main(["--seeds", "3", "--first", "5"]) == 0
@@ -97,6 +99,7 @@ def test_a_spent_budget_ends_the_run() -> None:
     assert list(simulator.run_seeds(0, 10**6, 1, 0.0)) == []
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_two_jobs_run_all_seeds_in_order() -> None:
     """Parallel jobs run every seed, and return the results in order."""

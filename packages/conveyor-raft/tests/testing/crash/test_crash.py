@@ -104,6 +104,7 @@ async def test_everything_is_recorded(tmp_path: Path, seed: int) -> None:
     assert Mark(40) in recorder.operations
 
 
+@pytest.mark.long
 @pytest.mark.skipif(shutil.which("strace") is None, reason="strace is not installed")
 def test_the_system_sees_what_is_recorded(tmp_path: Path) -> None:
     """The recorded flushes, including SQLite's, match those that strace sees."""
@@ -142,6 +143,7 @@ async def test_a_life_ends_in_the_state_that_was_planned(tmp_path: Path) -> None
     assert found.snapshot == steps[-1].state.snapshot
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_our_storage_loses_nothing(tmp_path: Path) -> None:
     """A small sample of crash images, damage and I/O faults shows no loss."""

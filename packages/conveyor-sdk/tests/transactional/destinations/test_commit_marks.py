@@ -190,6 +190,7 @@ def test_fan_out_leaves_one_row_for_each_partition(target, counting):
     assert rows_of(target.database, "conveyor_written") == 8
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "target", ["sqlite", pytest.param("postgresql", marks=pytest.mark.long)], indirect=True
 )

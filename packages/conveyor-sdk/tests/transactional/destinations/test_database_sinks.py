@@ -151,6 +151,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_two_processes_that_write_the_same_write_it_once(
     target: Any, program: Callable[..., Any], call_of: Any

@@ -102,6 +102,7 @@ def test_a_table_that_is_recreated_during_a_call_makes_the_record_wait(place):
     assert place.column() == [1]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("columns", ["nn", "ab"], ids=["one stage", "two stages"])
 def test_two_creators_keep_every_row_once(place, columns, monkeypatch):
     """Two sinks that create the table at the same moment each write their rows once."""

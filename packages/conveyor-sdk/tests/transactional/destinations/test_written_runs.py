@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import pairwise
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -58,6 +59,7 @@ calls = st.lists(
 )
 
 
+@pytest.mark.long
 @settings(deadline=None, max_examples=200)
 @given(calls)
 def test_each_record_is_written_once_and_none_below_a_mark(

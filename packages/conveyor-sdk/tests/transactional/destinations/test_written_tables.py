@@ -188,6 +188,7 @@ def test_a_table_creates_a_delta_table_with_its_types_and_the_values_of_its_rows
     assert (found["price"].type, found["small"].type) == (MONEY, pa.int8())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("stored", "values"),
     [

@@ -90,6 +90,7 @@ FAULTS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("eager", [False, True])
 @pytest.mark.parametrize("fault", FAULTS)
 def test_the_other_windows_of_the_same_moment_are_emitted(fault, eager):
@@ -102,6 +103,7 @@ def test_the_other_windows_of_the_same_moment_are_emitted(fault, eager):
     assert reason in letter.reason
 
 
+@pytest.mark.long
 def test_windows_that_only_together_exceed_a_response_are_all_emitted():
     stage = windowed(lambda window: window.key * (3 * MIB // len(window.key)))
     done = run([*[at(0, key=key) for key in "abcdef"], at(2, key="y"), at(2.5, key="z")], stage)

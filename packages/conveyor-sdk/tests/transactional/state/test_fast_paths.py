@@ -63,6 +63,7 @@ def outcome(function: Callable[..., object], *arguments: object) -> str:
         return f"{type(error)}: {error}"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("hint", HINTS, ids=str)
 def test_a_typed_value_is_stored_and_read_as_after_a_round_trip(hint: Any) -> None:
     chance, fast, slow = random.Random(str(hint)), DeclaredType("x", hint), DeclaredType("x", hint)
@@ -148,6 +149,7 @@ def test_the_output_of_a_window_inherits_the_same_fields(monkeypatch: pytest.Mon
         assert len(found) == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("compiled", sorted({False, native.COMPILED}))
 @pytest.mark.parametrize("seed", [1])
 def test_the_window_of_a_record_is_the_window_of_its_event_time(

@@ -91,6 +91,7 @@ def plain(
     return found + pairs
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "target", ["sqlite", pytest.param("postgresql", marks=pytest.mark.long)], indirect=True
 )

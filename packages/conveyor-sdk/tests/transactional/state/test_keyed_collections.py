@@ -85,6 +85,7 @@ def plain(script: Sequence[Step], watermarks: dict[int, float], kept: float) -> 
     return found
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kept", [None, KEPT_S])
 @pytest.mark.parametrize(
     "target", ["sqlite", pytest.param("postgresql", marks=pytest.mark.long)], indirect=True

@@ -26,6 +26,7 @@ def at(second: int, key: str = "a") -> Record:
     return Record(second, key=key, event_time=NOON + second * SECOND)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "target", ["sqlite", pytest.param("postgresql", marks=pytest.mark.long)], indirect=True
 )

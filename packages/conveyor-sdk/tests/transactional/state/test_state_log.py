@@ -54,6 +54,7 @@ def test_changes_are_in_the_table_soon(tmp_path: Path, monkeypatch: pytest.Monke
     database.close()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("step", "long"), [(0, True), (1_500, True), (5_000, False)])
 def test_only_what_changes_again_is_kept_out_of_the_table(
     tmp_path: Path, step: int, long: bool
@@ -176,6 +177,7 @@ def test_long_values_that_were_only_read_are_forgotten(
     database.close()
 
 
+@pytest.mark.long
 def test_changes_come_into_the_table_when_others_let_them(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -82,6 +82,7 @@ EMITTERS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("emit", EMITTERS)
 def test_hours_are_counted_into_their_own_day(emit, caplog):
     sales = [at(hour + 0.5, key) for hour in (0, 22, 23, 24, 25, 47) for key in ("tea", "cup")]
@@ -145,6 +146,7 @@ UNKNOWN = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("disorder", [0, "1d"], ids=["closed by records", "closed by the end"])
 @pytest.mark.parametrize("together", [False, True])
 @pytest.mark.parametrize("emit", UNKNOWN)

@@ -10,6 +10,7 @@ def fleet(*sinks: Sink, zone: str = "", **policy: object) -> Fleet:
     return Fleet(sinks, zone, load_balancing=LoadBalancing(**policy) if policy else None)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("record_ms", "call_ms"), [(1, 0), (0.2, 0), (0.2, 50)])
 def test_a_slow_instance_does_not_hold_back_the_others(record_ms, call_ms):
     running = fleet(*[Sink(record_ms, call_ms)] * 3, Sink(10 * record_ms, 10 * call_ms))
@@ -76,6 +77,7 @@ def test_the_preferred_zone_gets_a_light_load(zone, policy, used):
     assert "".join(one for one, count in zip("abc", written, strict=True) if count) == used
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("strategy", [None, "weighted", "latency"])
 def test_an_overloaded_zone_spills_over_until_the_load_falls(strategy):
     running = fleet(Sink(10, zone="a"), Sink(10, zone="b"), zone="a", strategy=strategy)

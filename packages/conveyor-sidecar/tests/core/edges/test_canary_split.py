@@ -96,6 +96,7 @@ def test_waiting_is_not_a_stall(starts_s: list[int], stalled_s: int) -> None:
     assert meter.report(1_000, 500_000).peaks == {"canary_stalled_seconds": stalled_s}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", CANARY_SEEDS[:5])
 def test_simulated_canaries_cost_no_record(seed: int) -> None:
     assert run(seed).problem == ""

@@ -135,6 +135,7 @@ words = st.tuples(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=300, deadline=None)
 @given(st.lists(words, max_size=30))
 def test_the_watermark_is_what_its_rules_say(history: list) -> None:
@@ -164,6 +165,7 @@ def test_the_watermark_is_what_its_rules_say(history: list) -> None:
     assert all(before <= after for before, after in pairwise(known))
 
 
+@pytest.mark.long
 @settings(max_examples=200, deadline=None)
 @given(
     st.lists(st.lists(st.integers(0, 10), min_size=1, max_size=8), min_size=1, max_size=4),

@@ -127,6 +127,7 @@ def test_a_pause_reaches_all_instances_without_routers() -> None:
     assert all(fleet.run(2, 200))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("instances", "rate", "hot"),
     [
@@ -151,6 +152,7 @@ def test_a_limit_holds_through_a_failover(instances: int, rate: float, hot: floa
     assert 0.95 <= (written + sum(fleet.run(9))) / (10 * rate) <= 1.02
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "seed",
     [

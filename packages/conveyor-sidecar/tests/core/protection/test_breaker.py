@@ -42,6 +42,7 @@ def recovers(sinks: FailingSinks, dead_max: int = 10) -> None:
     assert "open" not in sinks.states()
 
 
+@pytest.mark.long
 @SHAPES
 @pytest.mark.parametrize("how", ["record", "batch", pytest.param("error", marks=pytest.mark.long)])
 def test_an_outage_stops_the_stage_until_a_probe_succeeds(
@@ -54,6 +55,7 @@ def test_an_outage_stops_the_stage_until_a_probe_succeeds(
     recovers(sinks)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("instances", "keys"), [(1, 0), (3, 0), (3, 4)])
 def test_a_bad_deploy_is_held_for_half_an_hour(instances: int, keys: int) -> None:
     sinks = FailingSinks(instances, keys)
@@ -87,6 +89,7 @@ def test_a_long_outage_with_full_buffers_releases_ten_records_a_minute(instances
     recovers(sinks, dead_max=50)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("keys", [0, 1, 16])
 def test_held_records_move_to_the_instances_that_recover(keys: int) -> None:
     sinks = in_outage(FailingSinks(3, keys))
@@ -131,6 +134,7 @@ def test_rejections_and_a_few_failures_do_not_open_it(how: str, count: int) -> N
     assert (len(sinks.dead), sinks.states()) == (count, set())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(12))
 def test_scattered_bad_records_are_not_held(seed: int) -> None:
     bad = set(Random(seed).sample(range(200), 40))
@@ -149,6 +153,7 @@ def test_probes_reach_past_a_run_of_bad_records(instances: int) -> None:
     assert sinks.states() == {"closed"}
 
 
+@pytest.mark.long
 @SHAPES
 @pytest.mark.parametrize("after", [0, 30])
 def test_a_run_that_no_probe_can_pass_is_released(instances: int, keys: int, after: int) -> None:

@@ -6,6 +6,7 @@ from conveyor_registry.model.protection import RetryBudgetPolicy
 from sidecar_harness.failing_sinks import FailingSinks
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("instances", [1, 2])
 @pytest.mark.parametrize("is_removed", [False, True])
 def test_retries_are_a_fraction_of_the_successes(instances: int, is_removed: bool) -> None:

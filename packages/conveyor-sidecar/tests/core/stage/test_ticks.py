@@ -154,6 +154,7 @@ def test_steady_records_need_no_ticks() -> None:
     assert (counters.received - counters.ticks, counters.filtered, counters.consumed) == (30,) * 3
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "seed",
     [0, 27, 122, 178, *(pytest.param(one, marks=pytest.mark.long) for one in range(200, 400))],
