@@ -47,10 +47,12 @@ def affected(changes: Iterable[str]) -> list[str]:
             prefixes |= {f"{path.parts[0]}/", "tools/"}
             words.add(path.parts[0])
         elif path.parts[2] == "tests":
-            prefixes.add(f"packages/{path.parts[1]}/")
+            prefixes |= {f"packages/{path.parts[1]}/", "integration-tests/"}
         else:
             prefixes |= {f"packages/{name}/" for name in dependents(path.parts[1])}
             prefixes |= {"integration-tests/", "deploy/", "examples/", "tools/"}
+            # Tests also use packages that their own package does not require.
+            words |= {path.parts[1], path.parts[1].replace("-", "_")}
     return sorted(
         test
         for test in tests

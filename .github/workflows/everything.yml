@@ -34,7 +34,7 @@ jobs:
       matrix:
         shard: ${{ fromJSON(needs.list.outputs.shards) }}
     steps:
-      - uses: actions/checkout@08c6403cd8c0fde910a37f88322edcfb5dd407a8 # v5.0.0
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with:
           persist-credentials: false
           fetch-depth: 0
@@ -45,6 +45,6 @@ jobs:
           "${CONDA}/bin/conda" create --yes --prefix "${RUNNER_TEMP}/kubernetes" --override-channels --channel conda-forge
           etcd kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm
       - run: python -m pip install nox
-      - run: sudo env "PATH=${RUNNER_TEMP}/kubernetes/bin:${PATH}:/usr/sbin" "$(command -v python)" -m nox -s everything -- "${SHARD}"
+      - run: sudo env CI=true "PATH=${RUNNER_TEMP}/kubernetes/bin:${PATH}:/usr/sbin" "$(command -v python)" -m nox -s everything -- "${SHARD}"
         env:
           SHARD: ${{ matrix.shard }}

@@ -17,7 +17,7 @@ def test_integration_tests_have_what_they_skip_without() -> None:
     for job in (tests, shard):
         assert job["steps"][0]["with"]["fetch-depth"] == 0
     *before, last = (step.get("run", "") for step in shard["steps"])
-    assert last.startswith("sudo ")
+    assert last.startswith("sudo env CI=true ")
     assert "nox -s everything" in last
     assert any("kubernetes-server" in command for command in before)
 
