@@ -62,6 +62,7 @@ async def existing_consumer(session: Session, config: SourceSettings) -> Any:
 class DurableConsumer(Consumer[Held]):
     """One connection to a durable consumer, which keeps the position on the server."""
 
+    lingers_forever = True
     _session: Session
 
     def __init__(self, config: SourceSettings, policy: Policy, ctx: Context) -> None:
@@ -130,7 +131,8 @@ class DurableConsumer(Consumer[Held]):
                         self._requested.clear()
                     await self._requested.wait()
         except Exception as error:  # The source reports it, and then connects again.
-            self.failure = error.reason if isinstance(error, Busy) else f"NATS: {error!r}"
+            self.interruption = error if isinstance(error, Busy) else Busy(f"NATS: {error!r}")
+            self.is_reusable = False
             self.changed.set()
 
     async def _extend(self, consumer: Any) -> None:

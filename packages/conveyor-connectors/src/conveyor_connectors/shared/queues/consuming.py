@@ -41,7 +41,11 @@ class Consumer(Connection, Generic[M]):
         backlog: The number of messages that wait in the broker, until the source has reported it.
         is_resumed: Whether the stage has read messages before.
         is_reusable: Whether the next generator may continue on this connection.
+        interruption: Why no more messages arrive, although acknowledgements may still succeed.
+        lingers_forever: Whether the connection waits for acknowledgements without a timeout.
     """
+
+    lingers_forever = False
 
     def __init__(self, broker: str) -> None:
         super().__init__(broker)
@@ -50,6 +54,7 @@ class Consumer(Connection, Generic[M]):
         self.acknowledged = self.emitted = 0
         self.backlog: int | None = None
         self.is_resumed, self.is_reusable = False, True
+        self.interruption: Busy | None = None
 
     def receive(self, message: M) -> None:
         """Hold a message until it is acknowledged."""
@@ -145,7 +150,7 @@ class _Partition:
 
     async def _linger(self, consumer: Consumer[Any]) -> None:
         with suppress(Busy, TimeoutError):
-            async with asyncio.timeout(LINGER_S):
+            async with asyncio.timeout(None if consumer.lingers_forever else LINGER_S):
                 await consumer.until(
                     lambda: consumer.acknowledged >= consumer.emitted, may_idle=True
                 )
@@ -170,7 +175,8 @@ def consuming_source(
             return max(last, consumer.acknowledged) + 1
 
         def has_news() -> bool:
-            return following() in consumer.held or consumer.backlog is not None
+            is_interrupted = consumer.interruption is not None
+            return following() in consumer.held or consumer.backlog is not None or is_interrupted
 
         try:
             last = consumer.number_at(resume)
@@ -185,6 +191,8 @@ def consuming_source(
                     value = consumer.value_of(consumer.held[number])
                     position = consumer.position(number)
                     yield Advance(position) if value is None else (value, position)
+                elif consumer.interruption is not None:
+                    raise consumer.interruption
                 else:
                     consumer.request()
                     await consumer.until(has_news, may_idle=True)
