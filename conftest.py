@@ -18,6 +18,15 @@ settings.register_profile("quick", deadline=None, max_examples=15)
 settings.load_profile("patient")
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Add `--rewrite`."""
+    parser.addoption(
+        "--rewrite",
+        action="store_true",
+        help="regenerate transcripts and screenshots instead of comparing them",
+    )
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
     """Keep the garbage collector off the imported modules and the tests, which all stay alive."""

@@ -22,12 +22,7 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add `--rewrite` and `--outage-seconds`."""
-    parser.addoption(
-        "--rewrite",
-        action="store_true",
-        help="regenerate transcripts and screenshots instead of comparing them",
-    )
+    """Add `--outage-seconds`."""
     parser.addoption(
         "--outage-seconds",
         type=float,

@@ -63,7 +63,9 @@ async def test_a_single_router_is_a_cluster_of_one(tmp_path: Path) -> None:
 
 async def test_killing_leader_and_follower_loses_nothing(tmp_path: Path) -> None:
     """No acknowledged command is lost when the leader and then a follower are killed."""
-    async with deployed(tmp_path) as deployment:
+    # Forked routers share a hash seed, which would hide a dependence on the order of sets.
+    seeds = [{"PYTHONHASHSEED": "1"}, {"PYTHONHASHSEED": "2"}]
+    async with deployed(tmp_path, router_environment=seeds) as deployment:
         writer = Writer(deployment)
         await writer.write(20)
         leader = await deployment.leader()
