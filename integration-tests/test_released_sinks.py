@@ -10,11 +10,14 @@ from harness.recorded.sinks import COLUMNS, COMMITTED, OUTPUTS, ROWS
 
 @scenarios("sinks", OUTPUTS)
 def test_a_sink_writes_each_redelivered_row_once(name, place):
-    """The fields now arrive in another order, so files depend on the stored column order."""
+    """Redelivery starts within the release's second call, whose first row is thus only in a piece.
+
+    The fields now arrive in another order, so files depend on the stored column order.
+    """
     connector, config, written = OUTPUTS[name](place)
     stage = place.start(connector, config)
-    reordered = [dict(reversed(row.items())) for row in ROWS[COMMITTED:]]
-    assert not stage.write(reordered, first=COMMITTED).dead_letters
+    reordered = [dict(reversed(row.items())) for row in ROWS[COMMITTED + 1 :]]
+    assert not stage.write(reordered, first=COMMITTED + 1).dead_letters
     stage.end()
     stage.stop()
     rows = sorted(written(), key=itemgetter("id"))
