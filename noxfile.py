@@ -201,8 +201,8 @@ def list_reruns() -> None:
 
 
 def run_parallel(session: nox.Session, *arguments: str) -> None:
-    # Many tests wait for real nodes and services, so use one more worker than there are cores.
-    run_tests(session, "-n", str((os.cpu_count() or 1) + 1), "--dist", "loadfile", *arguments)
+    # Many tests wait for real nodes and services, so use two workers for each core.
+    run_tests(session, "-n", str(2 * (os.cpu_count() or 1)), "--dist", "loadfile", *arguments)
 
 
 def picked_suites(session: nox.Session) -> tuple[list[str], list[str]]:

@@ -207,6 +207,7 @@ async def test_an_unknown_service_is_waited_for_by_name(world: World) -> None:
     assert "keeep" in shown
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("manifest", "message"),
     [

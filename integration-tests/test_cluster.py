@@ -38,6 +38,7 @@ class Writer:
         assert self.acknowledged <= await self._deployment.registered()
 
 
+@pytest.mark.long
 async def test_three_routers_form_one_cluster(tmp_path: Path) -> None:
     """All members report the same cluster, and the CLI shows it."""
     async with deployed(tmp_path) as deployment:

@@ -270,6 +270,7 @@ async def test_every_page_fits_a_phone_and_is_dark_at_night(page: Any) -> None:
         assert await page.evaluate("document.documentElement.scrollWidth") <= PHONE["width"], place
 
 
+@pytest.mark.long
 async def test_a_pipeline_is_paused_and_goes_on(watched: Shop, page: Any) -> None:
     """Pausing asks for confirmation."""
     await go(page, "/pipelines/default/parcels")
@@ -284,6 +285,7 @@ async def test_a_pipeline_is_paused_and_goes_on(watched: Shop, page: Any) -> Non
     await page.locator(".page-head", has_text="Running").wait_for()
 
 
+@pytest.mark.long
 async def test_a_stage_that_keeps_up_shows_its_rate(page: Any) -> None:
     """The stage usually has no record in flight, but is not idle."""
     await go(page, "/pipelines/default/refunds")
@@ -333,6 +335,7 @@ async def test_login_actions_and_updates_work_behind_nginx(tmp_path: Path, brows
             await page.close()
 
 
+@pytest.mark.long
 async def test_records_are_seen_as_they_pass(page: Any) -> None:
     """Records are shown as plain text, and can be filtered."""
     await go(page, "/pipelines/default/orders/validated/records")

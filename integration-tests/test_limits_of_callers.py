@@ -153,6 +153,7 @@ async def test_a_caller_with_too_many_streams_is_told_to_wait(
             assert one.__cause__.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
 
 
+@pytest.mark.long
 async def test_half_sent_messages_cost_their_sender_alone(router: SecuredRouter) -> None:
     """Of 256 half-sent calls of 4 MiB, the router reads four and rejects most others."""
     before = router.memory_bytes
@@ -178,6 +179,7 @@ async def test_half_sent_messages_cost_their_sender_alone(router: SecuredRouter)
             one.close()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", SIZES)
 async def test_calls_that_are_taken_back_at_once_keep_nobody_waiting(
     router: SecuredRouter, size: float
@@ -196,6 +198,7 @@ async def test_calls_that_are_taken_back_at_once_keep_nobody_waiting(
     assert "Traceback" not in router.log.read_text()
 
 
+@pytest.mark.long
 async def test_what_would_be_much_work_is_refused_before_it_is_done(
     router: SecuredRouter,
 ) -> None:
@@ -222,6 +225,7 @@ async def test_what_would_be_much_work_is_refused_before_it_is_done(
     assert router.peak_bytes - before < 64 * MIB
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", SIZES)
 async def test_who_connects_and_says_nothing_is_cut_off(router: SecuredRouter, size: float) -> None:
     """Silent connections are closed after the ten-second handshake timeout."""

@@ -75,6 +75,7 @@ def get(address: str, path: str, token: str = "") -> tuple[int, Any]:
         return response.status, json.load(response)
 
 
+@pytest.mark.long
 async def test_the_examples_print_their_output() -> None:
     samples = re.findall(r"```python\n(.*?)```\n\n```text\n(.*?)```", PAGE, re.DOTALL)
     assert len(samples) == PAGE.count("```python")

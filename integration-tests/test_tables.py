@@ -112,6 +112,7 @@ async def started(directory: Path, **commands: list[str]) -> AsyncIterator[Table
         yield Tables(running, directory)
 
 
+@pytest.mark.long
 async def test_any_stage_follows_any_other_and_a_bad_row_is_one_dead_letter(tmp_path: Path) -> None:
     async with started(tmp_path, plain=app("plain_services", "append")) as tables:
         kinds = ("tables", "records"), ("frames", "values"), ("table-sink", "record-sink")

@@ -84,6 +84,7 @@ def test_a_marked_test_is_rerun_and_listed_last(run, tmp_path, workers):
     assert (tmp_path / "reruns.txt").read_text() == f"{test}\n"
 
 
+@pytest.mark.long
 def test_nox_lists_the_reruns_after_all_sessions(run, tmp_path):
     (tmp_path / "tools").symlink_to(TOOLS)
     sessions = """
@@ -118,6 +119,7 @@ def test_a_run_without_failures_lists_nothing(run, tmp_path):
     assert not (tmp_path / "reruns.txt").exists()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["broken", "evasive"])
 def test_a_marked_test_has_to_pass_its_only_rerun(run, name):
     assert run(name)[:2] == (1, [name, name])

@@ -38,6 +38,7 @@ def used(path: Path) -> str:
     return " ".join(str(one.relative_to(project.directory)) for one in files)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("files", "expected"),
     [

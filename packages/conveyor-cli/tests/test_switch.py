@@ -60,6 +60,7 @@ def test_the_verdict_on_a_new_version(at: Callable[[int], Any], second: int, wor
     assert words in verdicts[-1] if words else verdicts[-1] == ""
 
 
+@pytest.mark.long
 def test_what_cannot_be_switched_is_left_alone(
     run: Callable[..., Result], flights: Path, tmp_path: Path
 ) -> None:

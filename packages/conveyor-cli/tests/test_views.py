@@ -16,6 +16,7 @@ Run = Callable[..., Result]
 Data = Callable[..., Any]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "first"),
     [

@@ -70,6 +70,7 @@ def scaled(number: int, config: Scale):
     return [number * config.factor, config.unit]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 def test_merged_branches_count_exactly_and_two_stages_do_not_share_state(seed):
     path = manifest(
@@ -160,6 +161,7 @@ def test_a_route_selects_an_edge_and_batches_have_their_limit():
         run_pipeline(path, routed, fixtures={"in": ["uot"]})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(2))
 def test_transform_connectors_run_on_tables_and_start_without_state(seed):
     path = manifest(

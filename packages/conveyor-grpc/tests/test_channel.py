@@ -104,6 +104,7 @@ async def test_a_dead_endpoint_is_skipped(serve: Any, found: Any) -> None:
         assert await channel.call(get, REQUEST) == found
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_what_speaks_grpc_and_is_no_router_is_skipped(serve: Any, found: Any) -> None:
     """A wrong address, such as a Raft port, is skipped and named in the error."""
@@ -119,6 +120,7 @@ async def test_what_speaks_grpc_and_is_no_router_is_skipped(serve: Any, found: A
     await stranger.stop(None)
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_backoff_that_oversleeps_keeps_the_cause(serve: Any, monkeypatch: Any) -> None:
     server, _ = await serve(answering(errors.NotLeaderError("an election is running")))
@@ -194,6 +196,7 @@ async def test_a_hung_router_costs_half_of_the_time(serve: Any, found: Any) -> N
         assert await channel.call(get, REQUEST, timeout_s=1.0, repeatable=True) == found
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_each_call_has_a_deadline(serve: Any) -> None:
     """An unresponsive router cannot block its caller."""

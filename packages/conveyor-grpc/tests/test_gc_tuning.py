@@ -45,6 +45,7 @@ def test_what_refers_to_itself_is_gone_after_a_look() -> None:
         gc.enable()
 
 
+@pytest.mark.long
 def test_where_all_takes_too_long_only_new_objects_are_looked_at() -> None:
     gc.disable()
     try:

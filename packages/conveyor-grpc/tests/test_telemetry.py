@@ -100,6 +100,7 @@ def run(variables: Mapping[str, str], *arguments: str) -> tuple[str, str]:
     return done.stdout.strip(), done.stderr
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_names_headers_and_plain_addresses(collector: Collector) -> None:
     """OTEL_EXPORTER_OTLP_INSECURE decides TLS for an address without a scheme."""

@@ -315,6 +315,7 @@ async def test_without_routers_an_object_says_so(world: World) -> None:
     await world.status(lambda one: one["phase"] == "Pending")
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_nothing_is_written_while_nothing_happens(world: World) -> None:
     """Idle rounds only read."""

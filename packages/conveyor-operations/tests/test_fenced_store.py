@@ -67,6 +67,7 @@ async def restorable(location: CheckpointStore) -> list[int]:
     return sorted(one.header.taken_ms // 1_000 for one in found)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("keep", [2, 9])
 async def test_a_frozen_attempt_neither_publishes_nor_prunes(run: RunFile, keep: int) -> None:
     for number in count(1):

@@ -93,6 +93,7 @@ async def states(*nodes: Node) -> list[dict[str, bytes]]:
     return [dict(await node.state()) for node in nodes]
 
 
+@pytest.mark.long
 async def test_a_backup_of_a_follower_is_restored_by_everybody(
     cluster: Cluster, tmp_path: Path
 ) -> None:
@@ -165,6 +166,7 @@ async def test_a_node_that_was_away_restores_when_it_comes_back(tmp_path: Path) 
         assert await states(*again) == [{"a": b"1", "b": b"3"}] * 3
 
 
+@pytest.mark.long
 async def test_a_new_cluster_takes_the_state_of_a_lost_one(
     cluster: Cluster, tmp_path: Path
 ) -> None:
@@ -193,6 +195,7 @@ async def test_a_new_cluster_takes_the_state_of_a_lost_one(
                 await stale.propose(put("in", b"the past"))
 
 
+@pytest.mark.long
 async def test_only_the_leader_restores_and_says_who_that_is(cluster: Cluster) -> None:
     """A follower rejects a restore with the leader's address, and changes nothing."""
     async with cluster() as (leader, others):
@@ -476,6 +479,7 @@ async def test_operators_need_a_certificate_where_nodes_have_one(
                 await stranger.status()
 
 
+@pytest.mark.long
 async def test_restoring_goes_on_beside_traffic(cluster: Cluster) -> None:
     """Proposals succeed during a restore, and all nodes end with the same state."""
     async with cluster() as (leader, others):

@@ -295,6 +295,7 @@ async def test_a_command_is_asked_for_again_on_the_next_leader():
             await resumed.propose(CAS, number=number)
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_sessions_survive_a_restart_from_a_snapshot(tmp_path):
     """A snapshot contains the session table."""

@@ -58,6 +58,7 @@ async def test_a_slow_listener_sees_the_gap() -> None:
     assert seen == list(range(KEPT_MAX + 2, 2 * KEPT_MAX + 2))
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_listener_hears_what_happens_and_ends_with_the_node() -> None:
     """A listener receives start, election and stop events, and ends with the node."""

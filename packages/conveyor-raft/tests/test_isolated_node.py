@@ -175,6 +175,7 @@ async def test_a_backup_is_taken_and_restored(tmp_path: Path) -> None:
         assert await node.state() == {"a": b"1"}
 
 
+@pytest.mark.long
 async def test_a_broken_state_machine_stops_the_node_and_says_where() -> None:
     """A state machine error stops the node, as it does in a single process."""
     node = alone()
@@ -234,6 +235,7 @@ async def test_more_than_the_bound_is_refused() -> None:
         assert [isinstance(one, Busy) for one in outcomes] == [False] * 10 + [True] * 2
 
 
+@pytest.mark.long
 async def test_a_busy_application_delays_applying_and_says_so() -> None:
     """A blocked application delays only the applying of entries, and the stall is reported."""
     async with alone() as node:

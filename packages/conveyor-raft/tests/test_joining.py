@@ -50,6 +50,7 @@ async def bootstrapped(count: int) -> AsyncIterator[list[RaftNode]]:
         yield nodes
 
 
+@pytest.mark.long
 async def test_bootstrap_forms_a_cluster_of_exactly_these_members() -> None:
     """`bootstrap` returns once there is a leader, and `async with` then only stops the node."""
     async with bootstrapped(3) as nodes:
@@ -91,6 +92,7 @@ async def test_bootstrap_and_join_take_the_place_of_start_and_peers() -> None:
         await RaftNode(RaftConfig(node_id=4), KeyValueStateMachine()).join(["memory:1"])
 
 
+@pytest.mark.long
 async def test_a_new_node_joins_by_any_member_and_is_promoted() -> None:
     """A joining node finds the leader, catches up, and votes once it is promoted."""
     network = MemoryNetwork()
@@ -110,6 +112,7 @@ async def test_a_new_node_joins_by_any_member_and_is_promoted() -> None:
             assert await new.read(lambda state: state["a"]) == b"2"
 
 
+@pytest.mark.long
 async def test_a_cluster_that_admits_nobody_waits_for_its_operator() -> None:
     """Without `admit_learners`, a joining node waits for `add_learner` and says so."""
     network = MemoryNetwork()
@@ -144,6 +147,7 @@ async def test_who_has_joined_goes_on_after_a_restart(tmp_path: Path) -> None:
                 config = config.model_copy(update={"listen_address": joiner.address})
 
 
+@pytest.mark.long
 async def test_a_taken_node_id_is_refused() -> None:
     """A node that joins with an ID already in use stops with an error."""
     network = MemoryNetwork()

@@ -45,6 +45,7 @@ def points(reader: Any) -> dict[str, list[Any]]:
     }
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_every_metric_that_can_have_a_value_has_one(reader: Any) -> None:
     """One commit on three nodes produces the latency, level and peer-lag metrics."""

@@ -96,6 +96,7 @@ async def test_the_form_of_the_specification(peers: list[str] | None) -> None:
         await node.start()
 
 
+@pytest.mark.long
 async def test_three_nodes_agree_and_followers_name_the_leader() -> None:
     """A proposal succeeds on the leader only, and is then in every state."""
     async with memory_cluster(3, KeyValueStateMachine) as nodes:
@@ -114,6 +115,7 @@ async def test_three_nodes_agree_and_followers_name_the_leader() -> None:
         assert caught.value.retry_safe
 
 
+@pytest.mark.long
 async def test_a_thousand_proposals_at_once_keep_their_results() -> None:
     """Each future gets its own command's result, and the commands share few flushes."""
     async with memory_cluster(3, KeyValueStateMachine) as nodes:
@@ -250,6 +252,7 @@ async def test_without_a_quorum_the_outcome_is_unknown() -> None:
             await leader.propose(put("a", b"1"))
 
 
+@pytest.mark.long
 async def test_a_deposed_leader_tells_its_proposers() -> None:
     """An overwritten entry's proposer gets an unknown outcome, never another command's result."""
     network = MemoryNetwork()
@@ -334,6 +337,7 @@ async def test_a_cancelled_proposal_changes_nothing_else() -> None:
         assert (await node.propose(put("a", b"2"))).previous in {b"1", None}
 
 
+@pytest.mark.long
 async def test_shutdown_tells_everybody() -> None:
     """Shutdown completes pending proposals, watchers and `wait_stopped`."""
     network = MemoryNetwork()
@@ -398,6 +402,7 @@ async def until_snapshot(node: RaftNode, index: int) -> None:
             await asyncio.sleep(0.01)
 
 
+@pytest.mark.long
 async def test_a_lagging_follower_catches_up_by_snapshot() -> None:
     """A follower whose missing entries were compacted receives a snapshot."""
     network = MemoryNetwork()
@@ -418,6 +423,7 @@ async def test_a_lagging_follower_catches_up_by_snapshot() -> None:
         assert behind.statistics()["snapshots_installed"] >= 1
 
 
+@pytest.mark.long
 async def test_a_snapshot_may_be_replaced_while_it_is_about_to_be_sent() -> None:
     """If a snapshot is replaced before it is read, the newer one is sent and no node stops."""
     gate = asyncio.Event()
@@ -478,6 +484,7 @@ async def leader_of_the_newest_term(nodes: Sequence[RaftNode]) -> RaftNode:
             await asyncio.sleep(0.01)
 
 
+@pytest.mark.long
 async def test_a_wiped_node_is_refused_with_the_remedy() -> None:
     """A node that its peers know with another data directory stops, and says what to do."""
     network = MemoryNetwork()
@@ -498,6 +505,7 @@ async def test_a_wiped_node_is_refused_with_the_remedy() -> None:
             await wiped.wait_for_leader(1)
 
 
+@pytest.mark.long
 async def test_a_directory_of_another_cluster_is_refused() -> None:
     """A node stops if most of its listed peers are in another cluster."""
     network = MemoryNetwork()

@@ -49,6 +49,7 @@ def newcomer(network: MemoryNetwork, node_id: int) -> RaftNode:
     )
 
 
+@pytest.mark.long
 async def test_a_node_joins_learns_votes_and_goes() -> None:
     """A new node catches up from a snapshot and is promoted, and other nodes are then removed."""
     network = MemoryNetwork()
@@ -84,6 +85,7 @@ async def test_a_node_joins_learns_votes_and_goes() -> None:
             await successor.propose(put("without", b"it"))
 
 
+@pytest.mark.long
 async def test_a_node_that_was_removed_while_it_was_away_is_told() -> None:
     """A node that was removed during a partition learns of it when it requests votes."""
     network = MemoryNetwork()
@@ -104,6 +106,7 @@ async def test_a_node_that_was_removed_while_it_was_away_is_told() -> None:
         assert leader.status().standing is Standing.VOTER
 
 
+@pytest.mark.long
 async def test_refusals_say_why() -> None:
     """A change on a follower, with a wrong ID, stale, or after shutdown has a specific error."""
     async with memory_cluster(2, KeyValueStateMachine) as nodes:

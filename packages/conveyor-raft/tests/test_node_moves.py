@@ -92,6 +92,7 @@ async def test_all_nodes_move_at_once(tmp_path: Path, exchanged: bool) -> None:
             assert set(await node.state()) == {"before", "after"}
 
 
+@pytest.mark.long
 async def test_one_node_moves_under_a_leader(tmp_path: Path) -> None:
     """Only the moved node needs new peers; the others learn its address from it."""
     peers = places(1, 2, 3)
@@ -105,6 +106,7 @@ async def test_one_node_moves_under_a_leader(tmp_path: Path) -> None:
             await put(nodes, "after")
 
 
+@pytest.mark.long
 async def test_an_operator_says_where_a_node_is_that_has_no_peers(tmp_path: Path) -> None:
     """`members --move` changes a node's Raft address, and keeps its client address."""
     peers = places(1, 2, 3)

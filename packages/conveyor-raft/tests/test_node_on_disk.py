@@ -110,6 +110,7 @@ async def test_a_lagging_follower_is_installed_over_the_network(make: Start) -> 
             assert await third.state() == await leader.state()
 
 
+@pytest.mark.long
 async def test_a_node_that_was_down_while_it_was_removed_is_told(make: Start) -> None:
     """A node that was removed while down learns of it, without disrupting the leader."""
     nodes = [make(n) for n in (1, 2, 3)]
@@ -128,6 +129,7 @@ async def test_a_node_that_was_down_while_it_was_removed_is_told(make: Start) ->
             assert leader.term == term
 
 
+@pytest.mark.long
 async def test_a_failed_leader_is_replaced_and_catches_up(make: Start) -> None:
     """Two nodes continue without the leader, which returns as a follower."""
     nodes = [make(n) for n in (1, 2, 3)]
@@ -162,6 +164,7 @@ async def test_a_locked_directory_is_refused(make: Start, addresses: list[str]) 
             await make(1, listen_address="127.0.0.1:0").start()
 
 
+@pytest.mark.long
 async def test_another_nodes_directory_is_refused(make: Start) -> None:
     """The error names the node that owns the directory."""
     async with running(*(make(n) for n in (1, 2, 3))):
@@ -221,6 +224,7 @@ async def test_peers_by_id_give_the_listening_address(tmp_path: Path, addresses:
         await leader.propose(put("a", b"1"))
 
 
+@pytest.mark.long
 async def test_votes_and_commits_need_no_thread_of_the_default_executor(make: Start) -> None:
     """Elections and commits work while the application occupies the whole default executor."""
     loop, unblock = asyncio.get_running_loop(), threading.Event()

@@ -107,6 +107,7 @@ async def nothing() -> AsyncIterator[bytes]:
     yield b""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("method", METHODS)
 async def test_no_call_of_the_port_is_for_strangers(tmp_path: Path, method: str) -> None:
     """Every method in the descriptors, including future ones, rejects a caller that is no node."""

@@ -62,6 +62,7 @@ async def test_compaction_frees_the_log_but_for_what_is_to_stay(tmp_path: Path) 
         assert len(await node.state()) == 61
 
 
+@pytest.mark.long
 async def test_compaction_spares_a_follower_that_is_behind() -> None:
     """Compaction keeps the entries that a live follower needs, so it needs no snapshot."""
     network = MemoryNetwork()
@@ -161,6 +162,7 @@ async def test_the_last_of_a_cluster_does_not_wait_for_heirs() -> None:
             await nodes[0].shutdown()
 
 
+@pytest.mark.long
 async def test_a_local_read_can_be_bounded_in_age() -> None:
     """A local read with `max_staleness` fails once the node has lost contact with its leader."""
     network = MemoryNetwork()

@@ -62,6 +62,7 @@ async def test_a_read_that_would_await_is_refused() -> None:
                 await node.read(function)
 
 
+@pytest.mark.long
 async def test_many_reads_share_rounds() -> None:
     """Hundreds of concurrent reads all complete, and leave none open on the leader."""
 
@@ -102,6 +103,7 @@ async def test_a_lease_is_asked_for_and_may_be_missing() -> None:
             await follower.read(value("a"), consistency="lease")
 
 
+@pytest.mark.long
 async def test_a_cut_off_leader_reads_nothing() -> None:
     """A partitioned leader cannot confirm its leadership, so reads fail with a retryable error."""
     network = MemoryNetwork()
@@ -115,6 +117,7 @@ async def test_a_cut_off_leader_reads_nothing() -> None:
             await leader.read(value("a"))
 
 
+@pytest.mark.long
 async def test_leadership_is_handed_over() -> None:
     """Leadership moves to the named voter, or to the best one if none is named."""
     async with memory_cluster(3, KeyValueStateMachine) as nodes:
@@ -131,6 +134,7 @@ async def test_leadership_is_handed_over() -> None:
         assert await target.transfer_leadership() != target.node_id
 
 
+@pytest.mark.long
 async def test_a_dead_target_is_given_up() -> None:
     """A transfer to an unreachable node rejects proposals with a hint, until it times out."""
     network = MemoryNetwork()

@@ -59,6 +59,7 @@ class BatchCounter(Counter):
         return results
 
 
+@pytest.mark.long
 async def test_three_methods_are_enough_in_memory() -> None:
     """A machine without a codec replicates commands, results and rejections to all nodes."""
     async with memory_cluster(3, Counter) as nodes:
@@ -96,6 +97,7 @@ async def test_a_snapshot_that_is_not_restored_is_named_with_what_to_do(tmp_path
         assert await node.state() == 1
 
 
+@pytest.mark.long
 async def test_batches_give_each_proposer_its_own_outcome() -> None:
     """Batched results and rejections reach the right proposers, also among session commands."""
     async with memory_cluster(3, BatchCounter) as nodes:

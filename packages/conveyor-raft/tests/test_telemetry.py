@@ -67,6 +67,7 @@ def recorder(monkeypatch: pytest.MonkeyPatch) -> Iterator[Recorder]:
     provider.shutdown()
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_proposal_is_seen_on_every_node(recorder: Any) -> None:
     """The leader's and the followers' spans for a proposal share one trace and one parent."""

@@ -49,6 +49,7 @@ asyncio.run(work())
 """
 
 
+@pytest.mark.long
 def test_finalizers_that_release_the_gil_do_not_crash_the_tracer():
     program = [sys.executable, "-c", COLLECTIONS_DURING_SNAPSHOTS]
     ended = subprocess.run(program, capture_output=True, text=True, timeout=300, check=False)

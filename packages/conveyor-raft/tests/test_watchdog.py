@@ -128,6 +128,7 @@ async def test_the_limit_is_a_setting() -> None:
     assert driver.statistics()["loop_stalls"] == 1
 
 
+@pytest.mark.long
 async def test_a_leader_in_trouble_hands_over_once_in_a_while() -> None:
     """A strained leader transfers leadership, but not repeatedly."""
     async with memory_cluster(3, KeyValueStateMachine) as nodes:
@@ -144,6 +145,7 @@ async def test_a_leader_in_trouble_hands_over_once_in_a_while() -> None:
         assert driver.statistics()["troubled_handovers"] == 1
 
 
+@pytest.mark.long
 async def test_a_leader_whose_application_is_silent_hands_over() -> None:
     """A leader transfers leadership when its application stops applying entries."""
     async with memory_cluster(3, KeyValueStateMachine) as nodes:

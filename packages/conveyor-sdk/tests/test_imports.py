@@ -17,6 +17,7 @@ def test_no_modules_import_each_other() -> None:
     TopologicalSorter(imports).prepare()  # The CycleError lists the modules.
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_plain_service_loads_no_destination_state_or_reader() -> None:
     program = (

@@ -65,6 +65,7 @@ def run(router, sidecar, collected):
     return run
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_transform_that_raises_costs_only_the_records_it_raises_for(run, tmp_path) -> None:
     """`Reject` dead-letters at once, other exceptions after the last attempt; the rest flows."""
@@ -283,6 +284,7 @@ async def test_a_sink_that_rejects_some_records_writes_the_others(
     assert {letter.reason for letter in found} == {"no round numbers"}
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_source_that_replays_in_another_order_is_named_and_read_again(
     router, sidecar, serve, caplog, collected

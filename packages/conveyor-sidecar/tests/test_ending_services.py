@@ -68,6 +68,7 @@ class PlainSink:
             yield await self._write(data, context)
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 @pytest.mark.parametrize("streams", [False, True])
 async def test_a_plain_service_finishes_behind_its_closed_port(
@@ -117,6 +118,7 @@ async def test_a_service_that_never_ends_is_given_up(router, sidecar, serve, cap
         await asyncio.wait_for(stopping, 10)
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_sidecar_that_stops_ends_the_calls_of_its_services(router, sidecar) -> None:
     """A sidecar deregisters only after its calls end, and senders keep the unstarted records."""
@@ -149,6 +151,7 @@ async def test_a_sidecar_that_stops_ends_the_calls_of_its_services(router, sidec
     assert sorted(written) == list(range(COUNT))
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_service_and_sidecar_stop_at_once(router, sidecar) -> None:
     """If Ctrl-C reaches both, the open call completes, and neither waits for unstarted records."""
@@ -179,6 +182,7 @@ async def test_service_and_sidecar_stop_at_once(router, sidecar) -> None:
     assert sorted(written) == list(range(COUNT))
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_sidecar_does_not_wait_for_ever_for_an_answer(router, sidecar, caplog) -> None:
     """After the drain timeout, a sidecar logs each stage's open records and what happens to

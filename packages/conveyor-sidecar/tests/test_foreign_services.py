@@ -28,6 +28,7 @@ def sockets() -> Iterator[Path]:
         yield Path(folder)
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_service_on_a_socket_is_found_like_one_on_a_port(
     router, sidecar, sockets: Path, free_port: int, collected
@@ -53,6 +54,7 @@ async def test_a_service_on_a_socket_is_found_like_one_on_a_port(
     assert collected.values == [2, 4]
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_transform_of_another_release_is_understood(
     router, sidecar, serve, free_port: int, collected

@@ -257,6 +257,7 @@ async def test_a_forgotten_sidecar_registers_again(router, sidecar) -> None:
         assert [s.description.name for s in router.sidecars["a"].services] == ["work"]
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_sidecar_begins_anew_when_the_routers_were_set_back(
     router, sidecar, monkeypatch

@@ -51,6 +51,7 @@ def documented() -> set[str]:
     return {name for row in rows for name in re.findall(r"`(\w+)`", row)}
 
 
+@pytest.mark.long
 def test_every_field_is_documented_and_none_is_the_process() -> None:
     """Every field is documented, and none collides with those that identify the process."""
     written = {LOG_NAMES.get(name, name) for name in noted()}

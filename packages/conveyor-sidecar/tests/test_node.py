@@ -23,6 +23,7 @@ def numbers(count: int):
     return read
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_records_flow_through_three_sidecars_and_the_positions_are_committed(
     router, sidecar

@@ -86,6 +86,7 @@ async def test_a_stage_waits_for_its_secret_and_takes_up_a_new_one(
     assert "-one" not in "".join(map(str, router.heartbeats.values()))
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 @pytest.mark.parametrize("streams", ["true", "false"], ids=["streams", "gRPC"])
 async def test_a_secret_that_has_come_is_not_told_as_missing(

@@ -93,6 +93,7 @@ def test_another_time_zone_needs_a_reset():
     assert "time zone" in misfit(signed(MEDIANS), signed(MEDIANS, time_zone="Asia/Tokyo"))
 
 
+@pytest.mark.long
 def test_the_stored_form_has_nothing_that_duckdb_generates():
     arguments = {"references": [], "event_times": {"input": "seen"}, "time_zone": "UTC"}
     stored = {"query": SUMS, "arguments": arguments, "nodes": {"$window1": "partials"}}

@@ -33,6 +33,7 @@ def hourly(value: str, where: str = "true") -> str:
     return f"SELECT {HOUR} AS slot, {value} AS v FROM input WHERE {where} GROUP BY ALL"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("value", "expected"), [("sum(n)", 9), ("median(n)", 2)])
 def test_a_window_closes_at_its_end(declare: Declare, value: str, expected: int) -> None:
     stage = declare(hourly(value))
@@ -44,6 +45,7 @@ def test_a_window_closes_at_its_end(declare: Declare, value: str, expected: int)
     assert after.records[0].table.event_time_column == "slot"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("window", [HOUR, f"{HOUR} + INTERVAL 1 HOUR"])
 def test_the_watermark_waits_for_rows_that_an_open_window_accepts(
     declare: Declare, window: str
@@ -73,6 +75,7 @@ def test_only_rows_that_reach_a_closed_window_are_late(declare: Declare) -> None
     assert "12:05:00+00:00 is late" in found[1]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "query", [hourly("sum(n::INT)"), hourly("median(n::INT)"), "SELECT n::INT FROM input"]
 )
@@ -82,6 +85,7 @@ def test_a_failing_cast_blames_its_row_on_arrival(declare: Declare, query: str) 
     assert "'two'" in found[1]
 
 
+@pytest.mark.long
 def test_a_failing_window_is_redriven_with_a_corrected_query(declare: Declare) -> None:
     stage = declare(hourly("sum(n)::TINYINT"))
     call(stage, 0, table((0, 1), (60, 100), (61, 100), (120, 3)))
@@ -119,6 +123,7 @@ def test_a_failure_is_reported_without_a_watermark(declare: Declare) -> None:
     assert values(call(stage, None, letter)) == [50]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("value", "expected"), [("sum(n)", 3.5), ("median(n)", 1.75)])
 def test_json_fields_widen(declare: Declare, value: str, expected: float) -> None:
     stage = declare(hourly(value))
@@ -128,6 +133,7 @@ def test_json_fields_widen(declare: Declare, value: str, expected: float) -> Non
     assert values(response, failures=1) == [expected]
 
 
+@pytest.mark.long
 def test_a_narrower_reference_table_does_not_round_stored_values(declare: Declare) -> None:
     def with_rate(rate: float) -> Any:
         query = f"SELECT {HOUR}, sum(rate) AS v FROM input JOIN rates USING (n) GROUP BY ALL"

@@ -28,6 +28,7 @@ def check(query, value="n"):
     assert found == SANDBOX.run(f"{query} ORDER BY 1", {"input": rows})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "value",
     ["n", "n::SMALLINT", "(n % 99)::TINYINT", "n * 987654321098765", "n * 0.001", "n::FLOAT / 8"],
@@ -44,6 +45,7 @@ def test_times_and_intervals(value):
     check(f"SELECT k, {ANY_TYPE} FROM input GROUP BY k", value)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "query",
     [

@@ -125,6 +125,7 @@ def test_a_query_whose_state_no_longer_fits_needs_confirmation(run, data, in_doc
     run("delete", "transform", "sums", "--ignore-not-found")
 
 
+@pytest.mark.long
 def test_sql_sees_the_types_of_the_files_source():
     assert "--type" in conveyor("sql", HOURLY, "sales.csv", code=1).stderr
     done = conveyor("sql", "-", "sales.csv", "--type", "cents=integer", stdin=HOURLY)
@@ -148,6 +149,7 @@ def result_of(*words, code=0):
     return json.loads(conveyor("sql", *words, "-o", "json", code=code).stdout)
 
 
+@pytest.mark.long
 def test_sql_lists_the_dead_letters_of_the_source_and_the_stage():
     with Path("sales.csv").open("a") as file:
         file.write("007;1;noon\n007;many;2025-03-01T10:40:00Z\n007;13;2025-03-01T12:00:00Z\n")
@@ -158,6 +160,7 @@ def test_sql_lists_the_dead_letters_of_the_source_and_the_stage():
     assert all(why in one for why, one in zip(reasons, result["dead_letters"], strict=True))
 
 
+@pytest.mark.long
 def test_sql_shows_the_last_upsert_of_each_key():
     result = result_of(RUNNING, "a=sales.csv", "b=sales.csv", "--type", "CENTS=INTEGER")
     assert result["rows"] == [{"shop": "007", "sum(cents)": 600}]
@@ -173,6 +176,7 @@ def test_sql_does_not_warn_about_sorted_files_that_overlap():
     assert not result_of(HOURLY, "sales.csv", "sales.csv", "--type", "cents=integer")["warnings"]
 
 
+@pytest.mark.long
 def test_sql_warns_about_disorder_numbers_as_text_and_empty_cells():
     with Path("sales.csv").open("a") as file:
         file.write("007;;2025-03-01T09:00:00Z\n")
@@ -182,6 +186,7 @@ def test_sql_warns_about_disorder_numbers_as_text_and_empty_cells():
     assert "nullValues" in empty
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("query", "config", "warning"),
     [

@@ -7,6 +7,7 @@ from conveyor_connectors.files.casting import cast_column, cast_values
 from conveyor_connectors.shared.casts import Cast
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "usual"),
     [("time", "1000-01-01T00:00:00+01:00"), ("date", "1000-01-01"), ("integer", "0010")],

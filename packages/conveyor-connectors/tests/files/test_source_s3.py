@@ -38,6 +38,7 @@ def s3(minio):
     return {"endpoint": minio.endpoint, **KEYS}
 
 
+@pytest.mark.long
 def test_prefixes_patterns_and_single_objects(load, put, s3, monkeypatch):
     monkeypatch.setattr(s3_location, "PART_BYTES", 16)
     odd = "day=1/a b+ü%20#&{x}.csv"

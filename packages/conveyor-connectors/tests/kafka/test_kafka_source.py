@@ -21,6 +21,7 @@ def new_topic(kafka, partitions=1):
     return topic, {"brokers": kafka.servers, "topic": topic, "group": topic, "watch": "false"}
 
 
+@pytest.mark.long
 def test_a_corrupt_message_is_one_dead_letter_and_a_tombstone_is_marked(kafka, tmp_path):
     topic, config = new_topic(kafka)
     values = [b'{"n":1}', b"\xff{", None, b"", b'{"n":2}', None]

@@ -79,6 +79,7 @@ spec:
 """
 
 
+@pytest.mark.long
 def test_a_manifest_runs_in_process(shops):
     Path("pipeline.yaml").write_text(MANIFEST)
     rows = [{"shop": "b", "cents": n, "seen": f"2026-01-01T00:{n:02}:00Z"} for n in (1, 2, 11)]

@@ -121,6 +121,7 @@ async def test_a_newcomer_goes_on_where_the_others_have_paused(store: FaultyStor
         assert cluster.nodes[NodeId(1)].told[:3] == ["adopt", "resume", "pause"]
 
 
+@pytest.mark.long
 async def test_a_leaving_node_goes_when_others_have_what_it_had(store: FaultyStore) -> None:
     """A draining node is released after its vnodes have moved, even if it was the leader."""
     async with Cluster(store) as cluster:
@@ -134,6 +135,7 @@ async def test_a_leaving_node_goes_when_others_have_what_it_had(store: FaultySto
         assert sum(cluster.nodes[NodeId(2)].state.values()) == 4
 
 
+@pytest.mark.long
 async def test_after_a_restart_of_all_everybody_has_what_he_had(store: FaultyStore) -> None:
     async with Cluster(store) as cluster:
         cluster.start(1, 2)

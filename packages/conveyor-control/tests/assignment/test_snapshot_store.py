@@ -109,6 +109,7 @@ async def test_of_many_first_proposals_one_is_adopted_by_all(store: FaultyStore)
     assert [await node.load() for node in nodes] == [winner] * 9
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("same", [True, False])
 async def test_of_two_rotations_one_wins_and_the_other_is_shown_it(
     same: bool, store: FaultyStore

@@ -137,6 +137,7 @@ def drop(cluster: Cluster, name: str) -> None:
     )
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_backup_is_brought_up_to_the_last_change(
     cluster: Cluster, store: FaultyStore, tmp_path: Path
@@ -209,6 +210,7 @@ async def test_a_sidecar_that_came_later_is_left_to_the_planner(
     assert state.instances["default/kept", "in", 0].sidecar_id == "one"
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_an_older_truth_is_refused(cluster: Cluster, store: FaultyStore) -> None:
     """A stale token is rejected, even if the newer leader saved no changes."""

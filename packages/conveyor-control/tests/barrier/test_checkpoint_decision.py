@@ -94,6 +94,7 @@ async def test_a_decision_is_one_call_to_the_store() -> None:
     assert world.store.calls == 10
 
 
+@pytest.mark.long
 def test_of_commit_and_abort_one_wins_and_all_follow_it() -> None:
     async def race(chance: random.Random) -> set[Verdict]:
         store, outcomes = MemoryStore(), set()

@@ -32,6 +32,7 @@ class World:
         return decision.committed
 
 
+@pytest.mark.long
 async def test_a_successor_uses_new_numbers_and_restores_the_newest_committed_epoch(
     store: FaultyStore,
 ) -> None:

@@ -38,6 +38,7 @@ async def names(store: FaultyStore | MemoryStore) -> list[str]:
     return [entry.name for entry in manifest.entries]
 
 
+@pytest.mark.long
 async def test_a_catalog_is_saved_in_order_and_replaced(store: FaultyStore) -> None:
     catalog = CatalogManifestStore(store)
     assert await catalog.load() is None

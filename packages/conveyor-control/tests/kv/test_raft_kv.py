@@ -19,6 +19,7 @@ pytestmark = pytest.mark.asyncio
 ANN, BEN = NodeId(1), NodeId(2**64 - 1)
 
 
+@pytest.mark.long
 async def test_each_node_has_its_own_slots_and_the_last_value_counts(store: FaultyStore) -> None:
     ann, ben = RaftKv(store, ANN), RaftKv(store, BEN)
     assert isinstance(ann, ClusterKv)

@@ -198,6 +198,7 @@ class Endless:
             self.closed.set()
 
 
+@pytest.mark.long
 async def test_a_silent_node_costs_the_idle_limit(node: Node) -> None:
     """A scan of a silent node fails after the idle timeout, and the handler is closed."""
     node.slot.handler = handler = Endless(stops_after=1, rows=10)
@@ -231,6 +232,7 @@ async def test_after_a_silence_the_next_scan_connects_anew(
         assert (await node.rows(idle_seconds=60)).equals(ROWS)
 
 
+@pytest.mark.long
 async def test_who_reads_slowly_is_not_overrun_and_not_given_up(node: Node) -> None:
     node.slot.handler = handler = Endless()
     async with await node.scan(idle_seconds=2) as stream:
@@ -350,6 +352,7 @@ async def test_where_no_other_port_can_be_reached_rows_stay_on_the_call(
     assert [meeting.done for meeting in meetings] == [False]
 
 
+@pytest.mark.long
 async def test_a_reader_of_an_earlier_release_gets_all_rows_by_the_call(node: Node) -> None:
     node.slot.handler = ArrowTables({"t": lambda: MANY})
     address = str(await node.kv.read_from(NODE, ADDRESS_KEY))
@@ -509,6 +512,7 @@ async def test_who_leaves_many_rows_ends_their_connection(
     await no_threads_left()
 
 
+@pytest.mark.long
 async def test_who_reads_many_rows_slowly_is_not_overrun(
     node: Node, meetings: list[Meeting]
 ) -> None:
@@ -525,6 +529,7 @@ async def test_who_reads_many_rows_slowly_is_not_overrun(
             await anext(stream)
 
 
+@pytest.mark.long
 async def test_a_sleeping_reader_of_many_rows_is_given_up(meetings: list[Meeting]) -> None:
     node = Node()
     node.options = {"reader_idle_seconds": 1.0}

@@ -169,6 +169,7 @@ async def test_an_offer_that_nobody_takes_leaves_no_port() -> None:
             await bare(offer, b"")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("reader", "node"),
     [

@@ -157,6 +157,7 @@ except StoreUnavailable:
             assert await process.wait() == 7
 
 
+@pytest.mark.long
 async def test_racing_creators_survive_connections_that_the_server_closes(s3_endpoint: str) -> None:
     """MinIO closes a connection after it rejects a conditional put."""
     store = s3_store(f"s3://control/race?endpoint={s3_endpoint}")

@@ -13,6 +13,7 @@ from conveyor_control.testing.faulty_store import FaultyStore
 pytestmark = pytest.mark.asyncio
 
 
+@pytest.mark.long
 async def test_an_object_is_written_once_and_read_whole(store: FaultyStore) -> None:
     assert isinstance(store.inner, ControlStore)
     assert await store.read("a/b") is None

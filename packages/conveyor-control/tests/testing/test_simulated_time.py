@@ -42,5 +42,6 @@ def test_a_few_seeds_of_each_scenario_are_clean(scenario: str) -> None:
         assert outcome.events
 
 
+@pytest.mark.long
 def test_a_seed_plays_the_same_again() -> None:
     assert play(3) == play(3)

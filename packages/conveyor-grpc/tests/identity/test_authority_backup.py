@@ -31,6 +31,7 @@ def test_the_same_passphrase_from_another_editor_decrypts_it(attachment: str) ->
     assert AuthorityBackup.decrypt(attachment, "cafe\u0301 horse battery\r\n") == SAVED
 
 
+@pytest.mark.long
 def test_only_the_fingerprint_is_readable(attachment: str) -> None:
     assert fingerprint_in(attachment) == fingerprints(AUTHORITY.pem)[0]
     assert b"example.org" not in b64decode(json.loads(attachment)["ciphertext"])

@@ -392,6 +392,7 @@ async def test_what_was_there_does_not_count_as_change(monkeypatch: pytest.Monke
     assert changes == [*((f"k{n}", b"1") for n in range(1, 5)), ("new", b"2"), ("k0", b"2")]
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_keys_are_watched_on_any_node_and_the_watch_ends_with_it() -> None:
     """A watch on a follower sees changes, and ends when the node stops."""

@@ -118,6 +118,7 @@ def test_a_survivor_goes_on_alone(tmp_path: Path, survivor: int) -> None:
     asyncio.run(go_on())
 
 
+@pytest.mark.long
 def test_a_node_of_the_former_cluster_is_refused(tmp_path: Path) -> None:
     """A node of the old cluster neither joins the recovered one nor receives its entries."""
     asyncio.run(lived(tmp_path))

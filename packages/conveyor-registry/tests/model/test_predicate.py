@@ -143,6 +143,7 @@ def test_any_text_is_parsed_or_refused(text: str) -> None:
         assert predicate.matches(b"\xff", "", 0, {}) in (True, False)
 
 
+@pytest.mark.long
 @given(st.text(max_size=20))
 def test_evaluation_is_total_over_headers(value: str) -> None:
     """A numeric comparison evaluates for any header value, and `!=` is the opposite of `==`."""

@@ -41,6 +41,7 @@ def create(name):
     return C.CreatePipeline(pipeline_id=name, manifest=b"{}", digest="1")
 
 
+@pytest.mark.long
 async def test_a_proposal_is_in_the_state_when_it_returns(cluster):
     """When `propose` returns, the state has the change and the outcome has its revision."""
     async with cluster() as (leader, _):
@@ -51,6 +52,7 @@ async def test_a_proposal_is_in_the_state_when_it_returns(cluster):
         assert outcome.revision == state.revision > 0
 
 
+@pytest.mark.long
 async def test_a_refusal_is_the_proposers(cluster):
     """A rejected command raises with its code, and leaves the state unchanged."""
     async with cluster() as (leader, _):
@@ -61,6 +63,7 @@ async def test_a_refusal_is_the_proposers(cluster):
         assert set((await leader.state()).pipelines) == {"p"}
 
 
+@pytest.mark.long
 async def test_a_follower_does_not_lead(cluster):
     """A follower reports that it is not the leader, and rejects proposals."""
     async with cluster() as (leader, follower):
@@ -70,6 +73,7 @@ async def test_a_follower_does_not_lead(cluster):
             await follower.propose(C.Noop(), timeout=5.0)
 
 
+@pytest.mark.long
 async def test_a_watcher_hears_of_what_is_applied(cluster):
     """A watcher gets the `Applied` event after the change is visible in the state."""
     async with cluster() as (leader, _):

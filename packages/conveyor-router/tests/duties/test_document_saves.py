@@ -90,6 +90,7 @@ async def test_a_store_that_fails_is_told_once_and_misses_nothing(
     assert caplog.text.count("; retrying") == 1
 
 
+@pytest.mark.long
 async def test_a_leader_of_the_past_is_refused_until_its_state_is_newer(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

@@ -156,6 +156,7 @@ async def test_a_router_that_comes_to_lead_answers_itself(steady: Any, follower:
     assert len(await asking) == 2
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_without_a_leader_sidecars_are_sent_away_after_a_moment(three: Any) -> None:
     """The sidecars of a partitioned router can then find the others."""

@@ -242,6 +242,7 @@ def test_children_that_may_crash_are_announced(free_port, program, connected):
         assert err.count("import conveyor_sdk before grpc, or set GRPC_ENABLE_FORK_SUPPORT=0") == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("family", [socket.AF_INET, socket.AF_UNIX])
 def test_a_worker_that_outlives_who_pushed_does_not_stay_connected(family, program, tmp_path):
     """The sidecar's connection closes when the application dies, despite a forked child."""
@@ -278,6 +279,7 @@ def test_a_worker_that_outlives_who_pushed_does_not_stay_connected(family, progr
                 os.kill(worker, signal.SIGKILL)
 
 
+@pytest.mark.long
 def test_services_of_children_that_were_forked_first(free_port, program, connected):
     """Children that are forked before serving starts, as in application servers, can serve."""
     text = """

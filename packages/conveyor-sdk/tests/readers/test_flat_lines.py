@@ -91,6 +91,7 @@ def test_every_byte_of_a_long_string_is_checked(filler: str) -> None:
             assert is_accepted(b'{"s":"%s"}\n' % text) == (byte in b" !#[]\x7f"), text
 
 
+@pytest.mark.long
 @settings(max_examples=50, deadline=None, derandomize=True)
 @given(st.lists(st.integers(0, 200), min_size=1), st.sampled_from([b"\n", b"\r"]))
 def test_short_and_long_lines_are_found(lengths: list[int], terminator: bytes) -> None:

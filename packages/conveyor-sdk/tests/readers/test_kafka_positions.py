@@ -41,6 +41,7 @@ def test_an_identity_is_read_as_it_was_stored(identity):
     assert LogIdentity.decode(b"\xff") == LogIdentity.decode(b"") == ("", None)
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 @pytest.mark.parametrize("messages", [2, 5, 8])
 async def test_a_position_is_rejected_in_a_recreated_topic(kafka, messages):
@@ -54,6 +55,7 @@ async def test_a_position_is_rejected_in_a_recreated_topic(kafka, messages):
     assert await read(kafka, name) == [*range(messages)]
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_topic_that_is_recreated_while_it_is_read_stops_its_reader(kafka, monkeypatch):
     """The reader may first report that the topic is missing; a sidecar then reopens it."""
@@ -77,6 +79,7 @@ async def test_a_plain_offset_of_an_earlier_release_resumes_and_gains_an_identit
     assert (offset, len(identity.topic_id), identity.epoch) == (2, 22, 0)
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_the_position_moves_over_markers_and_aborted_messages(kafka):
     """Skipping markers keeps the position in range when retention deletes them."""

@@ -14,6 +14,7 @@ from conveyor_sdk.kafka_topics import KafkaTopic
 from conveyor_sdk.testing import run_pipeline, source_of
 
 
+@pytest.mark.long
 def test_the_sink_restarts_without_any_group_acl(kafka):
     """The event times are a backfill's, and the sink may not read the topic's retention."""
     topic, notes = make_topic(kafka.servers, unique("sales")), unique("notes")
@@ -31,6 +32,7 @@ def test_the_sink_restarts_without_any_group_acl(kafka):
     assert [one.value() for one in committed(kafka.servers, topic)] == [b"0", b"1", b"2", b"3"]
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_the_source_reads_over_tls_without_any_group_acl(kafka):
     name = make_topic(kafka.servers, unique("orders"))
@@ -52,6 +54,7 @@ async def test_a_source_without_the_read_acl_says_so(kafka, operations):
         await asyncio.wait_for(anext(topic.records("0")), 30)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("operations", [[], ["DESCRIBE"]])
 def test_records_wait_while_the_sink_may_not_write_their_topic(kafka, operations):
     topic, notes = make_topic(kafka.servers, unique("sales")), unique("notes")
@@ -73,6 +76,7 @@ def test_a_sink_without_the_transactional_id_acl_says_so(kafka):
         database.written("default/p/save")
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 @pytest.mark.parametrize("side", ["source", "sink"])
 @pytest.mark.parametrize(

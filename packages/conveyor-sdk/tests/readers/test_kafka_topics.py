@@ -34,6 +34,7 @@ def produce(servers: str, topic: str, numbers: range, partition: int = 0) -> Non
     kafka_clients.produce(servers, topic, numbers, partition=partition, **fields)
 
 
+@pytest.mark.long
 def test_a_source_reads_all_partitions(broker: str) -> None:
     """Records of all partitions arrive with their key, headers and event time."""
     name = make_topic(broker, unique("orders"), 3)
@@ -61,6 +62,7 @@ def test_a_source_reads_all_partitions(broker: str) -> None:
     )
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_reading_goes_on_where_it_was_and_waits_for_more(broker: str) -> None:
     """Reading starts at the position and waits for new messages, also after backpressure."""
@@ -105,6 +107,7 @@ async def test_the_end_is_behind_what_is_not_decided_yet(broker: str) -> None:
     assert await asyncio.wait_for(reading, 10) == [b"%d" % number for number in range(6)]
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_partition_that_is_opened_anew_gets_nothing_of_before(broker: str) -> None:
     """A reopened partition delivers no messages that were buffered before the seek."""
@@ -158,6 +161,7 @@ def test_a_gap_where_reading_goes_on_is_nothing_strange(
     assert "but the first record has offset" not in caplog.text
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_partition_that_was_paused_delivers_after_it_is_reopened(broker, monkeypatch):
     """The consumer outlives the partition, because another partition is being read."""

@@ -42,6 +42,7 @@ async def gives_up(call, has_started, abandoned):
     assert await asyncio.to_thread(abandoned.wait, 60)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("concurrency", [1, 4])
 @pytest.mark.parametrize("ends", ["before", "after"])
 @pytest.mark.asyncio

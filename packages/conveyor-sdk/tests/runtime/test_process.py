@@ -79,6 +79,7 @@ def test_a_signal_drains(number, free_port, program, connected):
         assert "serving source numbers, sink held" in err
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_handler_that_never_returns_does_not_keep_the_process(free_port, program, connected):
     """After the drain timeout, the process logs a warning and exits with status 1."""

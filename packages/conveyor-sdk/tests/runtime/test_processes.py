@@ -163,6 +163,7 @@ def test_a_crashed_child_fails_the_program(busy_child):
     assert process.wait(60) == 137
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_child_exits_with_its_killed_parent_although_a_forked_worker_survives(busy_child):
     process, child, _, first = busy_child

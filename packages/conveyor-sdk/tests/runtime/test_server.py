@@ -255,6 +255,7 @@ async def test_a_call_that_is_given_up_keeps_its_place_until_it_returns():
         assert len(entered) == 2
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_closing_finishes_calls_and_leaves_streams():
     """On close, calls complete, streams end with UNAVAILABLE and generators are closed."""

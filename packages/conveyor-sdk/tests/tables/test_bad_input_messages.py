@@ -53,6 +53,7 @@ def test_an_import_names_the_missing_extra() -> None:
         assert line.endswith("install the extra conveyor-sdk[tables]")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("absent", "advice"),
     [("conveyor_sql", "need the package conveyor-sql"), ("duckdb", "extra conveyor-sdk[sql]")],

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pyarrow as pa
+import pytest
 from harness.servers.postgresql import make_database
 
 from conveyor_sdk.carrier import Origin, from_records
@@ -69,6 +70,7 @@ def test_an_overflowing_window_is_redriven_after_its_column_has_widened(tmp_path
         assert sums(call(stage, row(130, Decimal(1)), 120)) == [Decimal("1.5")]
 
 
+@pytest.mark.long
 def test_concurrent_instances_count_each_row_once(postgresql: Any) -> None:
     """Each advances the watermark while the other is adding rows to the windows that close."""
     uri = make_database(postgresql, "operator_instances")

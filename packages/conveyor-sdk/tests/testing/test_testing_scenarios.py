@@ -102,6 +102,7 @@ def test_with_a_clock_ticks_close_windows_and_the_end_does_not(database: SqliteD
     assert run.written == [[0, 2], [3600, 1]]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 def test_disorder_keeps_its_bound(seed: int) -> None:
     """`disorder=` reorders within its bound, so an equal watermark delay avoids late data."""
@@ -117,6 +118,7 @@ def test_disorder_keeps_its_bound(seed: int) -> None:
     assert any(second < (watermark or 0) for second, watermark in run.written)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(2))
 def test_windows_of_windows_come_through_crashes(
     database: SqliteDatabase, tmp_path: Path, seed: int
@@ -153,6 +155,7 @@ def test_both_moments_come_even_for_one_record(database: SqliteDatabase) -> None
     assert first is not second
 
 
+@pytest.mark.long
 def test_records_come_again_in_other_batches_and_count_once(capsys) -> None:
     """Crashes redeliver records in new batches, and the printed seed repeats the run."""
     calls: list[tuple[int, ...]] = []

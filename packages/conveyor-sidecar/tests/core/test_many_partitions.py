@@ -114,11 +114,13 @@ def everything(count: int) -> int:
     return steps(live)
 
 
+@pytest.mark.long
 def test_ten_times_the_partitions_cost_ten_times_as_much() -> None:
     """The cost from the first table to the last commit is linear in the partitions."""
     assert everything(100) < 11 * everything(10)
 
 
+@pytest.mark.long
 def test_many_partitions_are_opened_in_portions() -> None:
     """Partitions open in batches to keep turns short, also after a stream failure."""
     bench = Harness()
@@ -155,6 +157,7 @@ def test_many_partitions_are_given_back_one_by_one() -> None:
     assert len(bench.engine.statistics().open["p", "src"].released) == MANY
 
 
+@pytest.mark.long
 def test_a_sidecar_with_many_partitions_drains() -> None:
     bench = reading(MANY)
     bench.read("a", partition="7")

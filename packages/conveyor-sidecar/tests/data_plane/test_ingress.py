@@ -82,6 +82,7 @@ async def test_a_pushed_record_is_written_when_push_returns(
     assert not router.positions
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_client_goes_on_after_its_sidecar_was_killed(
     router, sidecar, free_port, collected
@@ -205,6 +206,7 @@ async def test_a_stuck_sink_stops_the_application(router, sidecar, free_port, co
             await asyncio.gather(*pushes)
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_nobody_reads_the_source(router, sidecar, free_port, monkeypatch, collected) -> None:
     """Pushing to a source that no pipeline reads fails with an explanation."""

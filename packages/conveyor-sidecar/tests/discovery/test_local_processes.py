@@ -16,6 +16,7 @@ def work(value: int) -> None:
     pass
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_process_that_was_restarted_is_found_soon() -> None:
     """A process that disappeared is polled every second, whatever the scan interval."""
@@ -51,6 +52,7 @@ async def test_a_process_that_was_restarted_is_found_soon() -> None:
         watching.cancel()
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_process_that_answers_calls_stays_though_no_scan_finds_it() -> None:
     """A process that fails scans, as with a blocked event loop, stays while it answers calls."""

@@ -261,6 +261,7 @@ async def test_every_status_is_what_grpc_makes_of_it(kind) -> None:
         assert error.value.code() is grpc.StatusCode.UNIMPLEMENTED
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.asyncio
 async def test_a_slow_reader_stops_the_server(aio) -> None:

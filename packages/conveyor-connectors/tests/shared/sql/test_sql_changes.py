@@ -81,6 +81,7 @@ def test_a_soft_delete_outlasts_a_redriven_insert(db):
     assert db.rows("id, a, _conveyor_deleted") == [(1, None, True)]
 
 
+@pytest.mark.long
 def test_an_added_column_fills_older_rows(main_db):
     added = {"c": "text", "n": "decimal(4,2)", "x": "binary", "f": "boolean", "z": "timestamptz"}
     backfill = {"c": "it's 5%\\", "n": "1.50", "x": "AP8=", "f": True, "z": "2025-01-31T10:00:00Z"}

@@ -158,6 +158,7 @@ async def test_our_storage_loses_nothing(tmp_path: Path) -> None:
     assert report.total("no space", "whole") >= 2
 
 
+@pytest.mark.long
 def test_a_storage_that_does_not_flush_is_found_out(tmp_path: Path) -> None:
     """With `synchronous=NORMAL`, the harness finds losses and keeps them for replay."""
     run = ImageRun(1, tmp_path, tmp_path / "kept", OURS)

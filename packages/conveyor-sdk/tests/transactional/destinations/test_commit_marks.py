@@ -239,6 +239,7 @@ def test_the_records_of_a_delta_table_shrink_without_a_new_row(tmp_path):
     assert DeltaTable(tmp_path).count() == 100
 
 
+@pytest.mark.long
 def test_the_history_of_dead_letters_is_capped(target, counting, monkeypatch, caplog):
     monkeypatch.setattr(SqlTransaction, "history_max", 10)
     for offset in range(0, 120, 3):

@@ -72,6 +72,7 @@ def place(request, tmp_path):
     return Place(f"s3://lake/{prefix}", options, remove)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("commits", [0, 1, 3], ids=["removed", "shorter", "as long"])
 def test_a_sink_follows_a_removed_or_recreated_table(place, commits):
     send = place.writer()
@@ -202,6 +203,7 @@ def test_a_directory_that_cannot_be_written_makes_the_record_wait(tmp_path):
     assert place.column() == [1, 2]
 
 
+@pytest.mark.long
 @pytest.mark.servers
 def test_a_server_that_dies_before_the_commit_makes_the_record_wait(monkeypatch):
     commit = DeltaDatabase._commit

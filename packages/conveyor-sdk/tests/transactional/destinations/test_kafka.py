@@ -53,6 +53,7 @@ def written(servers: str, topic: str) -> Sequence[bytes | None]:
     return [message.value() for message in committed(servers, topic)]
 
 
+@pytest.mark.long
 def test_every_message_is_there_once(broker: str, topic: str) -> None:
     """Each message is written once despite duplicated batches and a restart."""
     for _ in range(2):
@@ -94,6 +95,7 @@ def test_a_message_has_what_its_record_has(broker: str, topic: str) -> None:
     assert (gone.value(), gone.key()) == (None, b"k")
 
 
+@pytest.mark.long
 def test_a_message_that_kafka_refuses_is_given_up_alone(broker: str, topic: str) -> None:
     """A message that the broker rejects does not fail the others of its transaction."""
 
@@ -117,6 +119,7 @@ class Killed(BaseException):
     """Simulates the death of the process at the point where it is raised."""
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 @pytest.mark.parametrize("moment", ["before", "after"])
 async def test_a_process_may_die_around_its_commit(
@@ -145,6 +148,7 @@ async def test_a_process_may_die_around_its_commit(
     assert written(broker, topic) == [b"%d" % number for number in range(8)]
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_who_was_held_up_writes_nothing_twice(
     broker: str,
@@ -180,6 +184,7 @@ async def test_who_was_held_up_writes_nothing_twice(
     assert written(broker, topic) == [b"0", b"1", b"2", b"3"]
 
 
+@pytest.mark.long
 def test_the_notes_of_a_stage_are_found_behind_an_open_transaction(
     broker: str, topic: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -45,6 +45,7 @@ def reading(kafka, name):
     return messages
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 @pytest.mark.parametrize("invalid", [{4}, {2, 5}, {0, 1, 7}])
 async def test_invalid_messages_in_a_batch_use_up_attempts(kafka, call_of, invalid):
@@ -63,6 +64,7 @@ async def test_invalid_messages_in_a_batch_use_up_attempts(kafka, call_of, inval
     assert "Broker failed to validate record" in failure.reason
 
 
+@pytest.mark.long
 def test_only_the_invalid_messages_of_a_batch_become_dead_letters(kafka):
     topic = make_topic(kafka.servers, unique("keyed"), config={"cleanup.policy": "compact"})
     records = [Record(b"%d" % n, key=None if n in {1, 3} else str(n)) for n in range(4)]
@@ -71,6 +73,7 @@ def test_only_the_invalid_messages_of_a_batch_become_dead_letters(kafka):
     assert sorted(one.value() for one in committed(kafka.servers, topic)) == [b"0", b"2"]
 
 
+@pytest.mark.long
 def test_retention_does_not_delete_a_backfill(kafka):
     """The control topic shows that retention has run since the backfill was written."""
     topic, control = (make_topic(kafka.servers, unique(name)) for name in ("backfill", "control"))
@@ -93,6 +96,7 @@ def test_retention_does_not_delete_a_backfill(kafka):
     assert found == records
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("config", "timestamps", "age", "is_kept"),
     [
@@ -120,6 +124,7 @@ def test_an_unknown_timestamp_mode_is_rejected(kafka):
         KafkaDatabase(kafka.servers, timestamps="now")
 
 
+@pytest.mark.long
 def test_a_copy_of_a_topic_keeps_tombstones_and_empty_values(kafka):
     original, copy = (make_topic(kafka.servers, unique(name)) for name in ("original", "copy"))
     produce(kafka.servers, original, [b"1", None, b""], key=b"k")

@@ -57,6 +57,7 @@ def server(postgresql):
     made.database.close()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "arrow", "values"),
     [
@@ -121,6 +122,7 @@ def test_nan_is_not_null_in_postgresql(server):
     assert math.isnan(server.stored("float8", [math.nan])[0])
 
 
+@pytest.mark.long
 @settings(max_examples=30, derandomize=True)
 @given(st.lists(st.none() | st.lists(st.none() | st.text('\\",{}\r\n .NUL\té')), min_size=1))
 def test_any_array_of_strings_survives(server, values):
@@ -198,6 +200,7 @@ def test_a_key_updates_rows_and_the_last_row_wins(target):
     assert target.totals == {"a": 1, "b": 5998, "c": 5999, "d": None}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("table", "name", "key", "message"),
     [

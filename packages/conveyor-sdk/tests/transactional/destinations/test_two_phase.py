@@ -229,6 +229,7 @@ def test_tokens_of_others_are_left_alone(
     assert (sorted(files.rows()), files.prepared()) == (numbers(2), ["of-somebody-else"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("step", ["listed", "begun", "prepared", "decided"])
 def test_one_that_has_lost_its_lock_harms_nobody(
     step: str, server: str, tmp_path: Path, call_of: Any, opened: list[Any]

@@ -81,6 +81,7 @@ def test_each_record_is_written_once_and_none_below_a_mark(
     assert all(one.next < after.first for one, after in pairwise(runs))
 
 
+@pytest.mark.long
 def test_marks_leave_one_run_of_a_partition() -> None:
     """Commit marks leave one run per partition, however many records were filtered."""
     written = Written()

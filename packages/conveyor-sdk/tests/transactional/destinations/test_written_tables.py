@@ -259,6 +259,7 @@ def test_a_two_phase_target_receives_tables_unchanged(tmp_path):
     assert target.visible == [EVERY_TYPE, {"n": 1}]
 
 
+@pytest.mark.long
 def test_each_row_is_a_kafka_message_with_its_key_and_time(kafka):
     topic = make_topic(kafka.servers, unique("tables"))
     good = pl.DataFrame({"id": [7, None], "at": [AT, None]})

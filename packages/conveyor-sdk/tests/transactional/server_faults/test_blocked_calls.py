@@ -60,6 +60,7 @@ async def is_blocked(database, locker):
         await asyncio.sleep(0.01)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("concurrency", [1, 2])
 async def test_a_locked_postgresql_table(site, concurrency):
     locker = site.connect()

@@ -76,6 +76,7 @@ def ending(declare, database, way):
     return save
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("declare", [sink, transform])
 def test_every_way_is_rejected_and_spares_the_other_records(site, call, declare):
     database = site.database()

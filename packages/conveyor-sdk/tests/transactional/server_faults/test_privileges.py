@@ -50,6 +50,7 @@ def counter(database, totals):
     return count
 
 
+@pytest.mark.long
 def test_the_manuals_command_and_sink(direct, monkeypatch, tmp_path):
     role = direct.role
     direct.admin.execute(
@@ -79,6 +80,7 @@ def test_the_manuals_command_and_sink(direct, monkeypatch, tmp_path):
     assert direct.admin.execute("TABLE orders").fetchall() == [(1, 5)]
 
 
+@pytest.mark.long
 def test_a_sink(site, saver):
     create_role(site)
     run = run_pipeline(source_of(range(9)), saver(site.database(site.role)), crashes=0.3, seed=1)
@@ -109,6 +111,7 @@ def test_a_transform_without_state(direct):
     assert run.written == direct.numbers == [*range(9)]
 
 
+@pytest.mark.long
 def test_shared_state_checkpoint_restore_and_purge(site, call):
     create_role(site, "transforms", "state")
     totals, stage = {}, "default/p/count"

@@ -331,6 +331,7 @@ def test_an_invalid_connection_string_waits_and_hides_the_password(saver, call):
     assert "cret" not in failures.reasons
 
 
+@pytest.mark.long
 @pytest.mark.servers
 @pytest.mark.parametrize("is_pooled", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_shutdown_standby_and_promotion(saver, call, is_pooled):

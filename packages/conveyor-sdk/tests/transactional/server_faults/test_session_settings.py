@@ -18,6 +18,7 @@ def show(db, name):
     return db.execute("SELECT current_setting(%s)", (name,)).fetchone()[0]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("configured", "used"), [("off", "on"), ("local", "local"), ("remote_apply", "remote_apply")]
 )
@@ -79,6 +80,7 @@ def test_the_idle_timeout_follows_the_stages_timeout(site, saver, call):
     assert seen == ["2min", "40min"]
 
 
+@pytest.mark.long
 def test_a_frozen_process_loses_the_stages_lock(site, saver, call, monkeypatch):
     monkeypatch.setattr(postgresql, "IDLE_S_MIN", 1)
     locks = "SELECT 1 FROM pg_locks JOIN pg_database ON oid = database WHERE datname = %s"

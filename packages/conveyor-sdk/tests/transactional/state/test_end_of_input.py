@@ -62,6 +62,7 @@ def run(records: list[Record[object]], *stages: Transform, batch: int = 1_000) -
     return run_pipeline(source_of(records), *stages, batch=batch, duplicate=True)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("batch", [1, 1_000])
 def test_the_last_windows_are_given_out_however_many_they_are(target: Any, batch: int) -> None:
     """Every remaining window is emitted once at the end of input, despite duplicates."""
@@ -70,6 +71,7 @@ def test_the_last_windows_are_given_out_however_many_they_are(target: Any, batch
     assert done.filtered == (24 if batch > 1 else done.filtered)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("batch", [7, 1_000])
 def test_a_later_stage_has_its_turn_after_an_earlier_one(target: Any, batch: int) -> None:
     """An upstream stage's window outputs are never late at the downstream stage."""

@@ -59,6 +59,7 @@ def fixed(window):
     return [window.key, window.value]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("bad", [0, 9], ids=["closed by a record", "closed by the end"])
 def test_one_dead_letter_and_one_output_after_the_fix(target, bad):
     records = [at(minute, int(minute != bad)) for minute in range(10)]

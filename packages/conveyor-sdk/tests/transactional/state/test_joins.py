@@ -139,6 +139,7 @@ def test_the_pairs_are_those_of_plain_python(
     assert sorted(map(json.dumps, run.written)) == sorted(map(json.dumps, wanted))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("outer", [None, "full"])
 def test_the_watermark_bounds_what_is_kept(target: Any, outer: str | None) -> None:
     """Join rows expire with the watermark, although their keys never recur."""
@@ -152,6 +153,7 @@ def test_the_watermark_bounds_what_is_kept(target: Any, outer: str | None) -> No
     assert 0 < kept <= 250 + 11
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("outer", [None, "left"])
 def test_windows_behind_a_join_close_and_miss_nothing(target: Any, outer: str | None) -> None:
     """Downstream windows wait only for join rows that may still be emitted unmatched."""

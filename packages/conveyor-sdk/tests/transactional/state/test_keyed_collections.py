@@ -152,6 +152,7 @@ def test_to_add_an_item_touches_no_other(target: Any, monkeypatch: pytest.Monkey
     assert sum(written) < 40
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["values", "lists", "maps"])
 def test_what_has_expired_does_not_pile_up(target: Any, kind: str) -> None:
     """Expired entries are deleted even if their keys never recur."""

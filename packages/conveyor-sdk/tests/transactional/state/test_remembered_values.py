@@ -126,6 +126,7 @@ def another(target: Any) -> Iterator[Callable[[], Database]]:
         one.close()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in (1, 2, 3))]
 )

@@ -702,6 +702,7 @@ class Interleaving:
         self.idle.append(instance)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("keys", [4, 60])
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 4))]

@@ -64,6 +64,7 @@ def summing(database: Any, windows: Any) -> Transform:
     return sums
 
 
+@pytest.mark.long
 def test_a_window_closes_when_the_watermark_has_passed_it(target: Any) -> None:
     """Each key has its own window, and a record for a closed window is late."""
     sums = summing(target.database, lambda state: state.windows(tumbling("1m")))
@@ -281,6 +282,7 @@ def test_a_watermark_from_a_wrong_clock_does_not_stay(target: Any) -> None:
     assert watermark_after(target, NOON) == NOON
 
 
+@pytest.mark.long
 def test_what_is_long_is_given_out_in_parts(target: Any) -> None:
     """Large windows are emitted over several calls, so that each response fits."""
     sums = summing(target.database, lambda s: s.windows(tumbling("1m")))
@@ -452,6 +454,7 @@ def test_a_zone_that_cannot_be_meant_is_refused(size: str, zone: str, words: str
         tumbling(size, zone=zone)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("year", [1969, 1970, 2026])
 def test_windows_of_any_key_and_year_close_after_crashes_without_their_keys(
     target: Any, year: int

@@ -72,6 +72,7 @@ def rows(database: Database) -> int:
         return int(found)
 
 
+@pytest.mark.long
 def test_a_former_state_and_its_changes_are_the_present_one(
     target: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -99,6 +100,7 @@ def test_a_former_state_and_its_changes_are_the_present_one(
         changes.read(transaction, "s", "m1", (), 1)
 
 
+@pytest.mark.long
 def test_a_state_is_read_while_it_changes(target: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """A read during changes plus the changes since its start equals the current state."""
     monkeypatch.setattr(saved_state, "ENTRIES_MAX", 3)

@@ -54,6 +54,7 @@ def streamed(rows, seed, *stages):
     return Counter(map(tuple, done.written))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("composite", [False, True])
 @pytest.mark.parametrize(
     ("seed", "outer"),

@@ -38,6 +38,7 @@ def within(target, work, watermark=None):
     return result
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("restarts", [False, True])
 def test_binary_long_and_odd_keys_come_back(target, restarts):
     def add(state):
@@ -164,6 +165,7 @@ async def call(stage, request, name="count"):
     return transform_pb2.TransformResponse.FromString(await stage.answer(request))
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_name_whose_kind_has_changed_stops_the_stage(target, call_of):
     for old, new in permutations(WRITES, 2):

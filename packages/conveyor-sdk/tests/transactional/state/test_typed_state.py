@@ -115,6 +115,7 @@ def join_of(state, name, hint):
     return state.join("left", "right", name, within="1s", of=(hint, None), outer="left")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(2))
 def test_any_supported_value_survives_every_kind_of_state_and_a_restart(target, seed):
     chance = Random(seed)
@@ -148,6 +149,7 @@ def test_any_supported_value_survives_every_kind_of_state_and_a_restart(target, 
     within(target, check, NOON + timedelta(hours=1))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(2))
 def test_a_value_of_another_type_is_rejected_by_name_or_reads_back(target, seed):
     chance, rejected = Random(seed), 0

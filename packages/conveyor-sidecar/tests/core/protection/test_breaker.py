@@ -66,6 +66,7 @@ def test_a_bad_deploy_is_held_for_half_an_hour(instances: int, keys: int) -> Non
     recovers(sinks)
 
 
+@pytest.mark.long
 def test_bad_records_at_the_start_are_released_too() -> None:
     sinks = FailingSinks()
     sinks.fails = lambda *_: True
