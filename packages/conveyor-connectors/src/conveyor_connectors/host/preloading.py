@@ -11,10 +11,12 @@ from importlib import import_module
 
 def preload(connectors: Collection[str], descriptor: int) -> None:
     """Load what the named connectors need, until `descriptor` is readable."""
+    readable = select.poll()  # `select.select` rejects descriptors above 1023.
+    readable.register(descriptor, select.POLLIN)
     gc.disable()  # Imports create many objects and little garbage.
     with suppress(Exception):  # A stage that needs the library reports the error.
         for _ in _steps(connectors):
-            if select.select([descriptor], [], [], 0)[0]:
+            if readable.poll(0):
                 break
     gc.freeze()
     gc.enable()
