@@ -240,7 +240,7 @@ async def test_streams_are_bounded_and_must_make_sense(
             await one.push(2, 7)
             await one.answer()
             async with stream_to(free_port, "other") as other:
-                await other.push(1, 8)
+                # No write: gRPC reports INTERNAL if a write races with the rejection.
                 code, text = await other.refusal()
                 assert (code, "1 push streams" in text) == (
                     grpc.StatusCode.RESOURCE_EXHAUSTED,
