@@ -89,7 +89,7 @@ def test_objects_are_read_from_s3(stage, minio):
     with pytest.raises(Forbidden):
         read_reference(table, stage, 1000)
     policy = stage.policy.model_copy(update={"read": (table.path,)})
-    assert table.read(replace(stage, policy=policy), 1000).to_pydict() == {"shop": ["a"]}
+    assert read_reference(table, replace(stage, policy=policy), 1000).to_pydict() == {"shop": ["a"]}
 
 
 @contextmanager
