@@ -8,7 +8,10 @@ import pytest
 from xdist.scheduler import LoadFileScheduling
 
 KAFKA = "kafka"
+RABBITMQ = "packages/conveyor-connectors/tests/rabbitmq/test_rabbitmq_conformance.py"
 SLOWEST = (
+    "postgres_cdc_page",
+    "dev_connectors",
     "secured_cluster",
     "no_secret_leaks",
     "tables",
@@ -37,7 +40,8 @@ class Scheduling(LoadFileScheduling):
         xdist starts files with few tests last and queues up to three on a worker, so the other
         workers would be idle at the end.
         """
-        for scope in (*(f"integration-tests/test_{name}.py" for name in reversed(SLOWEST)), KAFKA):
+        files = (f"integration-tests/test_{name}.py" for name in reversed(SLOWEST))
+        for scope in (RABBITMQ, *files, KAFKA):
             if scope in self.workqueue:
                 self.workqueue.move_to_end(scope, last=False)
         super()._assign_work_unit(node)
